@@ -31,7 +31,7 @@ use eggs_blockd::DiskOwner;
 use eggs_daemon::CancellationToken;
 use eggs_proto::Time;
 use eggs_proto::limits::RESTORES_MAX;
-use eggs_shuckle_core::restored::{BackupContents, BackedUpDisk};
+use eggs_shuckle_core::restored::{BackedUpDisk, BackupContents};
 use futures_util::future::{LocalBoxFuture, try_join_all};
 
 use self::data::{OldSecret, RestoreDirectory};
@@ -286,7 +286,8 @@ impl<'a> RestoreAttempts<'a> {
         rebuilt: &RebuiltBackup,
         mut notes: Vec<RestoreNote>,
     ) -> RestorePlan {
-        let is_missing = |disk: &&BackedUpDisk| !disk.is_removed && self.given.iter().all(|one| one.id != disk.id);
+        let is_missing =
+            |disk: &&BackedUpDisk| !disk.is_removed && self.given.iter().all(|one| one.id != disk.id);
         let taken = self.given.iter().find(|one| one.owner.restores > chosen.manifest.restores);
         notes.extend(
             taken.filter(|_| !self.options.is_read_only).map(|one| RestoreNote::TakenOver(one.name.clone())),

@@ -50,9 +50,12 @@ impl ValidatedBackupRequest {
             Op::Get(text) => Ok(ValidatedBackupRequest::Get(name(&text)?)),
             Op::List(page) => Ok(ValidatedBackupRequest::List { page }),
             Op::Delete(delete) if delete.names.len() > DELETE_MAX => Err(malformed("too many names")),
-            Op::Delete(delete) => {
-                delete.names.iter().map(|text| name(text)).collect::<Result<_, _>>().map(ValidatedBackupRequest::Delete)
-            }
+            Op::Delete(delete) => delete
+                .names
+                .iter()
+                .map(|text| name(text))
+                .collect::<Result<_, _>>()
+                .map(ValidatedBackupRequest::Delete),
         }
     }
 }
@@ -77,8 +80,12 @@ impl Service {
         let disk = self.disk(sent.block_service)?;
         let store = disk.store()?;
         let slot = match request {
-            ValidatedBackupRequest::Put(..) | ValidatedBackupRequest::Delete(_) => self.acquire_write_slot(&disk).await?,
-            ValidatedBackupRequest::Get(_) | ValidatedBackupRequest::List { .. } => self.acquire_read_slot(&disk).await?,
+            ValidatedBackupRequest::Put(..) | ValidatedBackupRequest::Delete(_) => {
+                self.acquire_write_slot(&disk).await?
+            }
+            ValidatedBackupRequest::Get(_) | ValidatedBackupRequest::List { .. } => {
+                self.acquire_read_slot(&disk).await?
+            }
         };
         let what = || format!("disk {}", disk.path().display());
         let prefix = what();
@@ -115,7 +122,10 @@ fn on_disk(store: &Store, request: ValidatedBackupRequest) -> Result<pb::BackupF
     Ok(reply)
 }
 
-async fn in_bucket(bucket: &BucketBlockService, request: ValidatedBackupRequest) -> Result<pb::BackupFilesReply, Refusal> {
+async fn in_bucket(
+    bucket: &BucketBlockService,
+    request: ValidatedBackupRequest,
+) -> Result<pb::BackupFilesReply, Refusal> {
     let mut reply = pb::BackupFilesReply::default();
     match request {
         ValidatedBackupRequest::Put(name, bytes) => {

@@ -107,7 +107,13 @@ impl Service {
             self.check_batch(request.header.as_ref(), request.blocks.len(), 0)?;
             let in_bucket: InBucket<_, _> = |bucket, block| Box::pin(bucket.erase(block));
             Ok(all(self
-                .by_disk(request.blocks, |block| block.block_service, DiskWorkKind::Write, erase_blocks, in_bucket)
+                .by_disk(
+                    request.blocks,
+                    |block| block.block_service,
+                    DiskWorkKind::Write,
+                    erase_blocks,
+                    in_bucket,
+                )
                 .await))
         };
         let (error, results) = measured("erase", None, answers, proven).await;
@@ -122,8 +128,9 @@ impl Service {
             self.check_batch(request.header.as_ref(), request.blocks.len(), 0)?;
             let work = move |store: &Arc<Store>, blocks| check_blocks(store, blocks, deadline);
             let in_bucket: InBucket<_, _> = |bucket, block| Box::pin(bucket.check(block));
-            let answers =
-                self.by_disk(request.blocks, |block| block.block_service, DiskWorkKind::Check, work, in_bucket).await;
+            let answers = self
+                .by_disk(request.blocks, |block| block.block_service, DiskWorkKind::Check, work, in_bucket)
+                .await;
             Ok(answers.into_iter().map_while(|answer| answer).collect())
         };
         let checked = |answer: Answer<()>| pb::CheckedBlock { error: answer.err().map(Into::into) };

@@ -141,7 +141,10 @@ impl Service {
                 boot: getrandom::u64().unwrap_or(0),
                 disks,
                 is_waiting: AtomicBool::new(opened == OpenOutcome::Later),
-                buckets: buckets.into_iter().map(|bucket| BucketBlockService::new(bucket, Arc::clone(&meter))).collect(),
+                buckets: buckets
+                    .into_iter()
+                    .map(|bucket| BucketBlockService::new(bucket, Arc::clone(&meter)))
+                    .collect(),
                 meter,
                 writes: Arc::new(Semaphore::new(for_memory(WRITES_MAX))),
                 reads: Arc::new(Semaphore::new(for_memory(READS_MAX))),

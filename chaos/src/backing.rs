@@ -419,7 +419,8 @@ mod tests {
         assert_eq!(find(&mut backing, FileId::ROOT, ".."), Err(Errno::INVAL));
         let link = find(&mut backing, FileId::ROOT, "link").unwrap();
         assert!(backing.open(link, OFlags::RDWR).is_err());
-        let _ = backing.set(link, &RequestedAttributes { mode: Some(0o777), ..RequestedAttributes::default() });
+        let _ =
+            backing.set(link, &RequestedAttributes { mode: Some(0o777), ..RequestedAttributes::default() });
         let create = NewNodeKind::File(OFlags::RDWR);
         let made = backing.make(ClientId(0), (FileId::ROOT, OsStr::new("link")), &create, 0o644, (0, 0));
         assert_eq!(made.err(), Some(Errno::EXIST));

@@ -15,7 +15,7 @@ use crate::backing::open_root;
 use crate::cluster::{PrivateMount, last_message, spawn_quietly};
 use crate::error::{Error, Result, WithSubject as _};
 use crate::server::ChaosServer;
-use crate::socket::{self, ControlCommand, POLL, Response, TIMEOUT, ControlConnection};
+use crate::socket::{self, ControlCommand, ControlConnection, POLL, Response, TIMEOUT};
 use crate::{Joined, LogPlace, MountOptions, Stop, mountpoints};
 
 /// How long a server may take to start. With a cluster, that includes connecting to it.
@@ -258,7 +258,12 @@ fn ask_mount(path: &Path, order: impl FnOnce(PathBuf) -> ControlCommand) -> Resu
 
 /// Sends an order to a server and waits for the response. Returns `None` if there is no server, or it has
 /// exited meanwhile.
-fn ask(name: &str, order: &ControlCommand, limit: Duration, stop: Stop<'_>) -> io::Result<Option<(Response, ControlConnection)>> {
+fn ask(
+    name: &str,
+    order: &ControlCommand,
+    limit: Duration,
+    stop: Stop<'_>,
+) -> io::Result<Option<(Response, ControlConnection)>> {
     use io::ErrorKind::{BrokenPipe, ConnectionRefused, ConnectionReset};
     match ControlConnection::connect(name).and_then(|mut wire| wire.send(order).map(|()| wire)) {
         Ok(mut wire) => Ok(wire.receive(limit, stop)?.map(|response| (response, wire))),

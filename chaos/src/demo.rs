@@ -5,7 +5,7 @@ use std::path::Path;
 use eggs_chaos_core::{Knobs, Plan, Preset};
 
 use crate::error::Result;
-use crate::trial::{Trial, Verdict, RunsDirectory};
+use crate::trial::{RunsDirectory, Trial, Verdict};
 use crate::{LogPlace, Stop, mountpoints};
 
 /// Timeout for a demo, longer than any demo takes on any machine.

@@ -16,7 +16,7 @@ use crate::error::{Error, Result, errno_name};
 use crate::filesystem::Filesystem;
 use crate::journal::RequestJournal;
 use crate::kernel::ChaosReply;
-use crate::request::{KernelReply, MountId, KernelRequest, KernelOperation};
+use crate::request::{KernelOperation, KernelReply, KernelRequest, MountId};
 
 /// Maximum number of requests in each waiting queue. Beyond this limit, lock requests that would wait fail,
 /// and other requests are answered without delay.

@@ -15,7 +15,7 @@ use rustix::io::{Errno, Result};
 
 use crate::backing::Backing;
 use crate::error::errno_named;
-use crate::request::{KernelReply, RequestOrigin, MountId, KernelRequest, KernelOperation, writes};
+use crate::request::{KernelOperation, KernelReply, KernelRequest, MountId, RequestOrigin, writes};
 
 /// Linux's limit on the size of an extended attribute, and of the list of their names.
 const XATTR_BYTES_MAX: usize = 64 << 10;
@@ -75,7 +75,12 @@ impl Filesystem {
 
     /// Performs a request, and then fails it with `errno`. A request that has no effect keeps its own answer,
     /// and the injection is not reported.
-    fn perform_and_fail(&mut self, call: &Call<'_>, request: &KernelRequest<'_>, errno: Errno) -> Result<KernelReply> {
+    fn perform_and_fail(
+        &mut self,
+        call: &Call<'_>,
+        request: &KernelRequest<'_>,
+        errno: Errno,
+    ) -> Result<KernelReply> {
         let injection = self.world.reasons();
         match self.perform(call, request)? {
             KernelReply::Waits => return Ok(KernelReply::Waits),
@@ -103,9 +108,13 @@ impl Filesystem {
         let done = |()| KernelReply::Done;
         match &request.what {
             KernelOperation::Lookup { name } => self.lookup(call, name),
-            KernelOperation::Make { name, new, mode, owner } => self.make(call, caller, name, new, *mode, *owner),
+            KernelOperation::Make { name, new, mode, owner } => {
+                self.make(call, caller, name, new, *mode, *owner)
+            }
             KernelOperation::Link { name, target } => self.link(call, name, *target),
-            KernelOperation::Remove { name, is_directory } => self.remove(call, name, *is_directory).map(done),
+            KernelOperation::Remove { name, is_directory } => {
+                self.remove(call, name, *is_directory).map(done)
+            }
             KernelOperation::Rename { name, to, new_name, flags } => {
                 self.rename(call, name, (*to, new_name), *flags).map(done)
             }
@@ -119,7 +128,9 @@ impl Filesystem {
             KernelOperation::ReadLink => {
                 Ok(KernelReply::Bytes(fs::readlinkat(self.backing.descriptor(file)?, "", [])?.into_bytes()))
             }
-            KernelOperation::StatFs => fs::fstatvfs(self.backing.descriptor(FileId::ROOT)?).map(KernelReply::Space),
+            KernelOperation::StatFs => {
+                fs::fstatvfs(self.backing.descriptor(FileId::ROOT)?).map(KernelReply::Space)
+            }
             KernelOperation::Open(flags) => self.open(call, caller, *flags).map(KernelReply::Opened),
             KernelOperation::Read { handle, offset, size } => {
                 self.read(call, *handle, *offset, *size).map(KernelReply::Bytes)
@@ -178,7 +189,13 @@ impl Filesystem {
         self.handles.get_mut(&number).ok_or(Errno::BADF)
     }
 
-    fn add_handle(&mut self, caller: RequestOrigin, file: FileId, opened: File, flags: OFlags) -> Result<u64> {
+    fn add_handle(
+        &mut self,
+        caller: RequestOrigin,
+        file: FileId,
+        opened: File,
+        flags: OFlags,
+    ) -> Result<u64> {
         self.backing.opened(file)?;
         self.handles_made += 1;
         let handle =

@@ -11,7 +11,7 @@ use eggs_chaos_core::{Knobs, Plan, Preset, shrink};
 use crate::Stop;
 use crate::error::{Error, Result, WithSubject as _};
 use crate::recording::{LINES_MAX, Recording};
-use crate::trial::{BACKING, Ending, OUTPUT, TRACE, Trial, Verdict, RunsDirectory, remove};
+use crate::trial::{BACKING, Ending, OUTPUT, RunsDirectory, TRACE, Trial, Verdict, remove};
 
 /// Maximum number of clients, which are named `a` to `z`.
 pub const CLIENTS_MAX: usize = 26;

@@ -23,7 +23,7 @@ use rustix::fs::{
 
 use crate::engine::SharedEngine;
 use crate::mountpoints::SUBTYPE;
-use crate::request::{RequestOrigin, NewNodeKind, KernelRequest, RequestedAttributes, KernelOperation};
+use crate::request::{KernelOperation, KernelRequest, NewNodeKind, RequestOrigin, RequestedAttributes};
 
 /// `F_RDLCK`, `F_WRLCK` and `F_UNLCK`.
 const READ_LOCK: i32 = 0;
@@ -68,7 +68,14 @@ impl ChaosFuse {
         self.ask_with(header, file, what, &[], reply);
     }
 
-    fn ask_with(&self, header: &Header, file: INodeNo, what: KernelOperation, bytes: &[u8], reply: ChaosReply) {
+    fn ask_with(
+        &self,
+        header: &Header,
+        file: INodeNo,
+        what: KernelOperation,
+        bytes: &[u8],
+        reply: ChaosReply,
+    ) {
         let caller = RequestOrigin { pid: header.pid(), ..self.caller };
         self.engine.submit(KernelRequest { caller, file: FileId(file.0), what, bytes: bytes.into() }, reply);
     }
@@ -131,7 +138,12 @@ impl fuser::Filesystem for ChaosFuse {
     }
 
     fn getattr(&self, header: &Header, file: INodeNo, handle: Option<FileHandle>, reply: ReplyAttr) {
-        self.ask(header, file, KernelOperation::Stat { handle: handle.map(|handle| handle.0) }, ChaosReply::Attr(reply));
+        self.ask(
+            header,
+            file,
+            KernelOperation::Stat { handle: handle.map(|handle| handle.0) },
+            ChaosReply::Attr(reply),
+        );
     }
 
     fn setattr(
@@ -176,7 +188,12 @@ impl fuser::Filesystem for ChaosFuse {
         owner: Owner,
         reply: ReplyEntry,
     ) {
-        self.ask(header, file, make(name, NewNodeKind::Node { device }, mode, owner), ChaosReply::Entry(reply));
+        self.ask(
+            header,
+            file,
+            make(name, NewNodeKind::Node { device }, mode, owner),
+            ChaosReply::Entry(reply),
+        );
     }
 
     fn mkdir(
@@ -201,7 +218,12 @@ impl fuser::Filesystem for ChaosFuse {
         owner: Owner,
         reply: ReplyEntry,
     ) {
-        self.ask(header, file, make(name, NewNodeKind::Symlink(target.into()), 0, owner), ChaosReply::Entry(reply));
+        self.ask(
+            header,
+            file,
+            make(name, NewNodeKind::Symlink(target.into()), 0, owner),
+            ChaosReply::Entry(reply),
+        );
     }
 
     fn create(
@@ -254,7 +276,8 @@ impl fuser::Filesystem for ChaosFuse {
         reply: ReplyEmpty,
     ) {
         let flags = RenameFlags::from_bits_retain(flags.bits());
-        let what = KernelOperation::Rename { name: name.into(), to: FileId(to.0), new_name: new_name.into(), flags };
+        let what =
+            KernelOperation::Rename { name: name.into(), to: FileId(to.0), new_name: new_name.into(), flags };
         self.ask(header, file, what, ChaosReply::Empty(reply));
     }
 
@@ -299,7 +322,8 @@ impl fuser::Filesystem for ChaosFuse {
         let appends =
             open_flags(flags.0).contains(OFlags::APPEND) && !how.contains(WriteFlags::FUSE_WRITE_CACHE);
         let clears_set_id = how.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID);
-        let what = KernelOperation::Write { handle: handle.0, offset: (!appends).then_some(offset), clears_set_id };
+        let what =
+            KernelOperation::Write { handle: handle.0, offset: (!appends).then_some(offset), clears_set_id };
         self.ask_with(header, file, what, bytes, ChaosReply::Write(reply));
     }
 
@@ -319,7 +343,12 @@ impl fuser::Filesystem for ChaosFuse {
     }
 
     fn flush(&self, header: &Header, file: INodeNo, handle: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
-        self.ask(header, file, KernelOperation::Close { handle: handle.0, owner: owner.0 }, ChaosReply::Empty(reply));
+        self.ask(
+            header,
+            file,
+            KernelOperation::Close { handle: handle.0, owner: owner.0 },
+            ChaosReply::Empty(reply),
+        );
     }
 
     fn release(
@@ -336,7 +365,12 @@ impl fuser::Filesystem for ChaosFuse {
     }
 
     fn fsync(&self, header: &Header, file: INodeNo, handle: FileHandle, only_data: bool, reply: ReplyEmpty) {
-        self.ask(header, file, KernelOperation::Sync { handle: handle.0, only_data }, ChaosReply::Empty(reply));
+        self.ask(
+            header,
+            file,
+            KernelOperation::Sync { handle: handle.0, only_data },
+            ChaosReply::Empty(reply),
+        );
     }
 
     fn opendir(&self, header: &Header, file: INodeNo, _: OpenFlags, reply: ReplyOpen) {
@@ -351,7 +385,12 @@ impl fuser::Filesystem for ChaosFuse {
         offset: u64,
         reply: ReplyDirectory,
     ) {
-        self.ask(header, file, KernelOperation::List { handle: handle.0, offset }, ChaosReply::Directory(reply));
+        self.ask(
+            header,
+            file,
+            KernelOperation::List { handle: handle.0, offset },
+            ChaosReply::Directory(reply),
+        );
     }
 
     fn releasedir(
@@ -373,7 +412,12 @@ impl fuser::Filesystem for ChaosFuse {
         only_data: bool,
         reply: ReplyEmpty,
     ) {
-        self.ask(header, file, KernelOperation::Sync { handle: handle.0, only_data }, ChaosReply::Empty(reply));
+        self.ask(
+            header,
+            file,
+            KernelOperation::Sync { handle: handle.0, only_data },
+            ChaosReply::Empty(reply),
+        );
     }
 
     fn statfs(&self, header: &Header, file: INodeNo, reply: ReplyStatfs) {
@@ -395,7 +439,12 @@ impl fuser::Filesystem for ChaosFuse {
     }
 
     fn listxattr(&self, header: &Header, file: INodeNo, buffer_size: u32, reply: ReplyXattr) {
-        self.ask(header, file, KernelOperation::GetXattr { name: None }, ChaosReply::Xattr(reply, buffer_size));
+        self.ask(
+            header,
+            file,
+            KernelOperation::GetXattr { name: None },
+            ChaosReply::Xattr(reply, buffer_size),
+        );
     }
 
     fn setxattr(
@@ -419,7 +468,12 @@ impl fuser::Filesystem for ChaosFuse {
     }
 
     fn removexattr(&self, header: &Header, file: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        self.ask(header, file, KernelOperation::SetXattr { name: name.into(), flags: None }, ChaosReply::Empty(reply));
+        self.ask(
+            header,
+            file,
+            KernelOperation::SetXattr { name: name.into(), flags: None },
+            ChaosReply::Empty(reply),
+        );
     }
 
     fn getlk(
@@ -452,7 +506,11 @@ impl fuser::Filesystem for ChaosFuse {
         reply: ReplyEmpty,
     ) {
         let lock = self.lock(handle, owner, (start, end), kind, pid);
-        let what = if kind == UNLOCK { KernelOperation::Unlock(lock) } else { KernelOperation::Lock { lock, waits } };
+        let what = if kind == UNLOCK {
+            KernelOperation::Unlock(lock)
+        } else {
+            KernelOperation::Lock { lock, waits }
+        };
         self.ask(header, file, what, ChaosReply::Empty(reply));
     }
 }

@@ -121,7 +121,9 @@ impl KernelOperation {
             KernelOperation::Rename { .. } => Op::Rename,
             KernelOperation::List { .. } => Op::List,
             KernelOperation::Stat { .. } => Op::Stat,
-            KernelOperation::SetAttr { wanted: RequestedAttributes { size: Some(_), .. }, .. } => Op::Truncate,
+            KernelOperation::SetAttr { wanted: RequestedAttributes { size: Some(_), .. }, .. } => {
+                Op::Truncate
+            }
             KernelOperation::SetAttr { .. } => Op::SetAttr,
             KernelOperation::Access(_) => Op::Access,
             KernelOperation::ReadLink => Op::ReadLink,
@@ -155,11 +157,17 @@ impl KernelOperation {
     /// Returns how the operation refers to its file, or `None` if it succeeds even when the file is gone.
     pub fn reach(&self) -> Option<Reach> {
         match self {
-            KernelOperation::Close { .. } | KernelOperation::Release { .. } | KernelOperation::Unlock(_) | KernelOperation::Sync { .. } => None,
-            KernelOperation::Stat { handle: Some(_) } | KernelOperation::SetAttr { handle: Some(_), .. } => Some(Reach::Handle),
-            KernelOperation::List { .. } | KernelOperation::Read { .. } | KernelOperation::Write { .. } | KernelOperation::Allocate { .. } => {
+            KernelOperation::Close { .. }
+            | KernelOperation::Release { .. }
+            | KernelOperation::Unlock(_)
+            | KernelOperation::Sync { .. } => None,
+            KernelOperation::Stat { handle: Some(_) } | KernelOperation::SetAttr { handle: Some(_), .. } => {
                 Some(Reach::Handle)
             }
+            KernelOperation::List { .. }
+            | KernelOperation::Read { .. }
+            | KernelOperation::Write { .. }
+            | KernelOperation::Allocate { .. } => Some(Reach::Handle),
             KernelOperation::TestLock(_) | KernelOperation::Lock { .. } => Some(Reach::Handle),
             KernelOperation::Open(flags) if writes(*flags) => Some(Reach::PathToChange),
             other if other.op().is_change() => Some(Reach::PathToChange),

@@ -25,8 +25,8 @@ use crate::filesystem::Filesystem;
 use crate::journal::{LogPlace, MountLog, Trace};
 use crate::kernel::ChaosFuse;
 use crate::mountpoints;
-use crate::request::{RequestOrigin, MountId};
-use crate::socket::{ControlCommand, POLL, Response, TIMEOUT, ControlConnection};
+use crate::request::{MountId, RequestOrigin};
+use crate::socket::{ControlCommand, ControlConnection, POLL, Response, TIMEOUT};
 
 /// Maximum number of log lines that are buffered for a terminal.
 pub(crate) const LOG_LINES_MAX: usize = 10_000;

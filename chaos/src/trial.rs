@@ -16,7 +16,7 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, wa
 use crate::backing::open_root;
 use crate::engine::Engine;
 use crate::error::{Error, Result, WithSubject as _};
-use crate::server::{LOG_LINES_MAX, ChaosServer};
+use crate::server::{ChaosServer, LOG_LINES_MAX};
 use crate::{LogPlace, MountOptions, Stop, mountpoints, random_seed, socket};
 
 /// The names of the files that a run leaves in its folder.

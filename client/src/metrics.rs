@@ -247,8 +247,17 @@ impl ClientCounters {
             kinds.iter().map(|&kind| of(&self.requests[kind as usize])).sum()
         };
         let count = |of: &RequestCounters| of.buckets.iter().map(MetricCounter::get).sum();
-        let metadata = [MeasuredRequestKind::ShardRead, MeasuredRequestKind::ShardWrite, MeasuredRequestKind::Coordinator];
-        let blocks = [MeasuredRequestKind::BlockFetch, MeasuredRequestKind::BlockWrite, MeasuredRequestKind::BlockCheck, MeasuredRequestKind::BlockErase];
+        let metadata = [
+            MeasuredRequestKind::ShardRead,
+            MeasuredRequestKind::ShardWrite,
+            MeasuredRequestKind::Coordinator,
+        ];
+        let blocks = [
+            MeasuredRequestKind::BlockFetch,
+            MeasuredRequestKind::BlockWrite,
+            MeasuredRequestKind::BlockCheck,
+            MeasuredRequestKind::BlockErase,
+        ];
         pb::Activity {
             metadata_requests: sum(&metadata, count),
             metadata_us: sum(&metadata, |of| of.time_us.get()),

@@ -30,7 +30,7 @@ use eggs_replica::{Measured, Quotas, Reported, Shell, ShellOptions, Unanswered};
 use tokio::sync::oneshot;
 
 use crate::credit;
-use crate::driving::{Driving, DriverEvent, GROUP};
+use crate::driving::{DriverEvent, Driving, GROUP};
 use crate::shards::ShardDispatcher;
 
 /// Maximum time that a heartbeat waits for the transaction list.
@@ -365,7 +365,10 @@ async fn list_of(directory: InodeId, shards: &ShardDispatcher) -> Result<Option<
     Ok(attributes_of(directory, shards).await?.map(|attributes| attributes.areas))
 }
 
-async fn attributes_of(directory: InodeId, shards: &ShardDispatcher) -> Result<Option<pb::Attributes>, pb::Error> {
+async fn attributes_of(
+    directory: InodeId,
+    shards: &ShardDispatcher,
+) -> Result<Option<pb::Attributes>, pb::Error> {
     match shards.stat(directory).await {
         Received::Answer(stat) => Ok(stat.attributes),
         // Invalid IDs are reported by `prepare`.

@@ -155,7 +155,8 @@ impl<'a> AgingWalk<'a> {
     }
 
     pub fn note(&mut self, DirectoryToScan { directory, extent }: DirectoryToScan, found: AgingScanResult) {
-        for below in found.below.into_iter().filter(|below| extent == ScanExtent::Whole || below.is_anchor()) {
+        for below in found.below.into_iter().filter(|below| extent == ScanExtent::Whole || below.is_anchor())
+        {
             self.enter(below, ScanExtent::Whole);
         }
         let walked = &mut self.walked;

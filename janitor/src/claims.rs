@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use eggs_client::upkeep::{RedundancyClaim, ClaimFinder};
+use eggs_client::upkeep::{ClaimFinder, RedundancyClaim};
 use eggs_client::{ClientError, Entry};
 use eggs_proto::InodeId;
 use eggs_proto::limits::LEVEL_PAST;

@@ -8,7 +8,7 @@ use eggs_client::upkeep::Upkeep;
 use eggs_client::{Client, ClientError};
 use eggs_daemon::registry::{MapWatch, Registry, RegistryCallError};
 use eggs_janitor_core::backlog::Backlog;
-use eggs_janitor_core::collect::{PreviousVisits, Pinned, VisitCooldowns};
+use eggs_janitor_core::collect::{Pinned, PreviousVisits, VisitCooldowns};
 use eggs_janitor_core::effort::{Lateness, Momentum};
 use eggs_janitor_core::garbage::Referred;
 use eggs_janitor_core::parts::FinishedJobParts;
@@ -96,10 +96,20 @@ pub(crate) struct JanitorContext {
 }
 
 impl JanitorContext {
-    pub fn new(client: Client, registry: Registry, map: MapWatch, settings: Settings, boot: u64) -> JanitorContext {
+    pub fn new(
+        client: Client,
+        registry: Registry,
+        map: MapWatch,
+        settings: Settings,
+        boot: u64,
+    ) -> JanitorContext {
         let mb = |rate: u64| rate.saturating_mul(1_000_000);
         JanitorContext {
-            repair: TransferBudget::new(mb(settings.repair_rate), settings.disk_share, settings.repair_memory),
+            repair: TransferBudget::new(
+                mb(settings.repair_rate),
+                settings.disk_share,
+                settings.repair_memory,
+            ),
             scrub: TransferBudget::new(mb(settings.scrub_rate), settings.disk_share, 1),
             upkeep: Upkeep::new(&client),
             client,

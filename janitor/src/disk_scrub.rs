@@ -92,7 +92,11 @@ async fn take_turn(context: &JanitorContext, disk: &pb::BlockServiceInfo, before
     is_stored
 }
 
-async fn check(context: &JanitorContext, disk: BlockServiceId, scrub: &mut pb::DiskScrub) -> Result<(), String> {
+async fn check(
+    context: &JanitorContext,
+    disk: BlockServiceId,
+    scrub: &mut pb::DiskScrub,
+) -> Result<(), String> {
     let began = Instant::now();
     while !scrub.is_checked() && began.elapsed() < TURN {
         let shard = ShardId(scrub.shards_checked as u8);

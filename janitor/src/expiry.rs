@@ -128,7 +128,11 @@ impl ExpiryState {
 
     /// Fetches the tops of the shards that have logged something since the last request. Returns whether
     /// there were any such shards.
-    async fn find_tops(&mut self, context: &JanitorContext, map: &pb::ClusterMapReply) -> Result<bool, ClientError> {
+    async fn find_tops(
+        &mut self,
+        context: &JanitorContext,
+        map: &pb::ClusterMapReply,
+    ) -> Result<bool, ClientError> {
         let indexes = map
             .groups
             .iter()
@@ -189,7 +193,11 @@ struct ExpiryRound<'a> {
 
 impl ExpiryRound<'_> {
     /// Walks a tree and deletes its expired files. Returns `None` if the walk was incomplete.
-    async fn tree(&mut self, mut walk: AgingWalk<'_>, age_ns: u64) -> Result<Option<AgingWalkState>, ClientError> {
+    async fn tree(
+        &mut self,
+        mut walk: AgingWalk<'_>,
+        age_ns: u64,
+    ) -> Result<Option<AgingWalkState>, ClientError> {
         let mut is_complete = true;
         while let Some((stop, glance)) = walk.next().await? {
             match self.directory(stop.directory, age_ns, glance).await {

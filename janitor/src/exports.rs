@@ -288,7 +288,11 @@ fn stores_outcomes(context: &JanitorContext) -> bool {
     context.map.get().level >= LEVEL_NEEDS
 }
 
-async fn round(context: &Arc<JanitorContext>, mut export: pb::Export, bucket: Bucket) -> Result<(), ExportRoundError> {
+async fn round(
+    context: &Arc<JanitorContext>,
+    mut export: pb::Export,
+    bucket: Bucket,
+) -> Result<(), ExportRoundError> {
     let directory = InodeId(export.directory);
     check_not_removed(context, directory).await?;
     let mut instants = own_instants(context, &export).await?;
@@ -303,8 +307,8 @@ async fn round(context: &Arc<JanitorContext>, mut export: pb::Export, bucket: Bu
         // Otherwise each round would list the whole tree, for a count that is not stored.
         export.left_out = Some(pb::LeftOut::default());
     }
-    let trees =
-        Trees::new(&context.client).observer(ExportObserver { context: Arc::clone(context), export: export.id });
+    let trees = Trees::new(&context.client)
+        .observer(ExportObserver { context: Arc::clone(context), export: export.id });
     let sent = trees.export_round(&mut export, (since, Time(at)), &bucket).await;
     metrics::counter!("eggs_janitor_exported_bytes_total")
         .increment(sent.as_ref().unwrap_or_else(|failed| failed.summary()).copied.bytes);
@@ -326,7 +330,10 @@ async fn round(context: &Arc<JanitorContext>, mut export: pb::Export, bucket: Bu
     sent.map(drop).map_err(|failed| ExportRoundError::Files(failed.to_string()))
 }
 
-async fn check_not_removed(context: &JanitorContext, directory: InodeId) -> Result<RemovalState, ExportRoundError> {
+async fn check_not_removed(
+    context: &JanitorContext,
+    directory: InodeId,
+) -> Result<RemovalState, ExportRoundError> {
     match context.client.removal_state(directory).await? {
         RemovalState::Gone => Err(ExportRoundError::NoDirectory),
         state => Ok(state),
@@ -395,7 +402,10 @@ async fn has_lost_all_files(
 
 /// Waits for an instant at which the tree is neither being removed nor being undeleted. Also returns its
 /// totals.
-async fn settled_instant(context: &JanitorContext, export: &pb::Export) -> Result<(Time, Usage), ExportRoundError> {
+async fn settled_instant(
+    context: &JanitorContext,
+    export: &pb::Export,
+) -> Result<(Time, Usage), ExportRoundError> {
     let directory = InodeId(export.directory);
     let began = Instant::now();
     let mut before = None;

@@ -102,7 +102,13 @@ impl QuotaMonitor {
     }
 
     /// Enforces the history limit of one directory. Returns false if this must be retried.
-    async fn enforce_history_limit(&mut self, context: &JanitorContext, top: InodeId, past_bytes: u64, limit: u64) -> bool {
+    async fn enforce_history_limit(
+        &mut self,
+        context: &JanitorContext,
+        top: InodeId,
+        past_bytes: u64,
+        limit: u64,
+    ) -> bool {
         if !context.collects() || context.map.get().level < LEVEL_NEEDS {
             return false;
         }

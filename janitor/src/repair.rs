@@ -30,7 +30,7 @@ use tokio::task::JoinSet;
 
 use self::scan::ShardFailures;
 use self::span::SpanRepairResult;
-use self::tally::{UnrepairedReason, DiskRepairTally};
+use self::tally::{DiskRepairTally, UnrepairedReason};
 use crate::claims::RecentClaims;
 use crate::context::{JanitorContext, disk_repairs};
 use crate::lost_spans::LostSpans;
@@ -86,7 +86,11 @@ pub(crate) async fn run(context: &Arc<JanitorContext>) {
         for id in disks.to_be_emptied() {
             known.entry(id).or_insert_with(Instant::now);
         }
-        let fresh = known.iter().filter(|(_, since)| since.elapsed() < DRAIN_PROPAGATION_TIME).map(|(&id, _)| id).collect();
+        let fresh = known
+            .iter()
+            .filter(|(_, since)| since.elapsed() < DRAIN_PROPAGATION_TIME)
+            .map(|(&id, _)| id)
+            .collect();
         context.board.retain(Repair, |about| about == 0 || emptied(&BlockServiceId(about)));
         let recent = empty.iter().filter(|(_, since)| since.elapsed() < RESCAN_INTERVAL).map(|(&id, _)| id);
         let services =
@@ -315,7 +319,11 @@ impl RepairRound {
             let found = |key, span: &Span| self.found(key, span, service);
             let waiting = scan::on_disk(&self.context, service, &mut search, &mut unanswered, found).await;
             // The count is incomplete if a shard did not reply.
-            let searched = if unanswered.first().is_none() { DiskRepairTally::end_count } else { |_: &mut DiskRepairTally| {} };
+            let searched = if unanswered.first().is_none() {
+                DiskRepairTally::end_count
+            } else {
+                |_: &mut DiskRepairTally| {}
+            };
             if waiting > 0 || (search.is_empty() && self.fresh.contains(&service)) {
                 let state = match waiting {
                     0 => "waiting for blocks that are still being written there".to_owned(),
@@ -491,7 +499,11 @@ impl RepairRound {
                     tracing::warn!(file = %key.file, offset = key.offset, %error, "span not repaired yet");
                 }
                 let trouble = error.to_string();
-                let why = if no_room { UnrepairedReason::NoRoom(trouble) } else { UnrepairedReason::Failed(trouble) };
+                let why = if no_room {
+                    UnrepairedReason::NoRoom(trouble)
+                } else {
+                    UnrepairedReason::Failed(trouble)
+                };
                 for SpanOnDisk { service, bytes, .. } in parts {
                     self.update(service, |tally| tally.not_done(bytes, &why));
                 }

@@ -93,7 +93,11 @@ struct PathDirectoryCache {
 
 impl PathDirectoryCache {
     /// Returns the deepest directory of the path.
-    async fn last_of(&mut self, way: &[RestripePosition], client: &Client) -> Result<&Directory, ClientError> {
+    async fn last_of(
+        &mut self,
+        way: &[RestripePosition],
+        client: &Client,
+    ) -> Result<&Directory, ClientError> {
         if self.since.take_if(|since| since.elapsed() > POLICIES_FRESH).is_some() {
             self.found.clear();
         }
@@ -194,7 +198,8 @@ async fn page(
     let after = way.last().map(|position| position.after.clone()).unwrap_or_default();
     let options = ListOptions { after, page: PAGE, ..ListOptions::default() };
     let Some(entries) = directory.list(options).next_page().await?.filter(|page| !page.is_empty()) else {
-        if *pass == RestripePass::Pieces || deleted::let_follow(context, claims, directory, job).await?.is_continue()
+        if *pass == RestripePass::Pieces
+            || deleted::let_follow(context, claims, directory, job).await?.is_continue()
         {
             way.pop();
         }

@@ -22,7 +22,7 @@ use futures_util::stream::{self, StreamExt};
 use parking_lot::Mutex;
 use pb::JanitorTaskKind::JanitorTaskTier as Tier;
 
-use crate::aging::{self, ScanExtent, AgingWalk, AgingWalkState, is_gone};
+use crate::aging::{self, AgingWalk, AgingWalkState, ScanExtent, is_gone};
 use crate::claims::RecentClaims;
 use crate::context::JanitorContext;
 use crate::repair::scan::present;

@@ -68,7 +68,8 @@ async fn round(context: &JanitorContext, share: Share) -> TotalsRoundOutcome {
     // The clock of a shard may be behind this one.
     let margin_ns = u64::try_from(2 * CLOCK_OFFSET_MAX.as_nanos()).unwrap_or(u64::MAX);
     let current_to = Time(context.now().0.saturating_sub(margin_ns));
-    let round = TotalsRound { context, share, climbs: Semaphore::new(CLIMBS_IN_FLIGHT), outcome: Mutex::default() };
+    let round =
+        TotalsRound { context, share, climbs: Semaphore::new(CLIMBS_IN_FLIGHT), outcome: Mutex::default() };
     let shards = ShardId::all().filter(|&shard| share.owns(shard)).collect::<Vec<_>>();
     if let Some(rest) = round.list(context.upkeep.unpropagated_of(&shards), PATIENCE).await {
         let listings =

@@ -146,7 +146,8 @@ impl Office<'_> {
         if everywhere >= Role::Writer || self.caller.grants().is_empty() {
             return Vec::new();
         }
-        let mut named = TicketSubjectCollector { caller: self.caller, subjects: Vec::new(), areas: BTreeMap::new() };
+        let mut named =
+            TicketSubjectCollector { caller: self.caller, subjects: Vec::new(), areas: BTreeMap::new() };
         named.reply(reply);
         let mut subjects = named.subjects;
         subjects.retain(|(kind, _)| *kind == TicketKind::TicketIdentity || everywhere < Role::Reader);

@@ -101,7 +101,12 @@ impl CreditManager {
     }
 
     /// Fetches the missing information. The error is a human-readable reason why the write must still wait.
-    pub async fn fetch(&self, registry: &Registry, lack: MissingQuotaInput, bill: &Mutex<WriteQuotaState>) -> Result<(), String> {
+    pub async fn fetch(
+        &self,
+        registry: &Registry,
+        lack: MissingQuotaInput,
+        bill: &Mutex<WriteQuotaState>,
+    ) -> Result<(), String> {
         match lack {
             MissingQuotaInput::Places(directories) => {
                 let since = bill.lock().places_since;

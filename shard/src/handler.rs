@@ -27,7 +27,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::changes;
-use crate::credit::{WriteQuotaState, CreditManager, sets_quota};
+use crate::credit::{CreditManager, WriteQuotaState, sets_quota};
 use crate::leases::LeaseTracker;
 use crate::load::LoadTarget;
 use crate::readers::ReadDelegations;
@@ -124,7 +124,11 @@ impl ShardHandler {
         pb::ShardReply { header: self.shell.header(), result: Some(result), tickets, shared }
     }
 
-    async fn answer(&self, mut request: pb::ShardRequest, caller: &Caller) -> Result<AnswerWithDelegations, pb::Error> {
+    async fn answer(
+        &self,
+        mut request: pb::ShardRequest,
+        caller: &Caller,
+    ) -> Result<AnswerWithDelegations, pb::Error> {
         let share = request.share.take();
         let cluster = self.cluster_id.get().copied();
         let observe = |time| self.shell.consensus.observe(time);
@@ -177,7 +181,11 @@ impl ShardHandler {
     }
 
     /// Starts quota accounting for a write. Returns `None` if the cluster has no quotas.
-    async fn bill(&self, header: &pb::RequestHeader, write: &pb::Write) -> Result<Option<WriteQuotaState>, pb::Error> {
+    async fn bill(
+        &self,
+        header: &pb::RequestHeader,
+        write: &pb::Write,
+    ) -> Result<Option<WriteQuotaState>, pb::Error> {
         let has_quotas = self.credit.has_quotas(&self.cluster.borrow());
         if !has_quotas && !sets_quota(write) {
             return Ok(None);

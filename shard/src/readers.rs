@@ -11,7 +11,7 @@ use eggs_proto::pb::shard_reply::Result as Answer;
 use eggs_proto::{Message, ServiceError, SessionId, ShardError, ShardId, pb};
 use eggs_replica::Shell;
 use eggs_shard_core::leases::Effect;
-use eggs_shard_core::shared_holds::{SharedHoldAdmission, AdmittedWrite, Homes, SharedHolds, Wake};
+use eggs_shard_core::shared_holds::{AdmittedWrite, Homes, SharedHoldAdmission, SharedHolds, Wake};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;

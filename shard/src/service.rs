@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 
 use crate::credit::CreditManager;
 use crate::grpc;
-use crate::handler::{ShardHandler, SHELL};
+use crate::handler::{SHELL, ShardHandler};
 use crate::leases::LeaseTracker;
 use crate::readers::ReadDelegations;
 

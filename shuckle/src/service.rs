@@ -26,7 +26,7 @@ use eggs_shuckle_core::{Health, RegistryMachine};
 use parking_lot::Mutex;
 use tonic::{Request, Response, Status};
 
-use crate::joining::{Greeting, FoundingPeers, FoundingDecision, judge};
+use crate::joining::{FoundingDecision, FoundingPeers, Greeting, judge};
 use crate::registry::{self, Registry};
 use crate::web;
 

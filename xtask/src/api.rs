@@ -20,8 +20,8 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail, ensure};
 
-pub use self::listing::LEFT_OUT;
 use self::listing::ApiListing;
+pub use self::listing::LEFT_OUT;
 use self::rustdoc::Items;
 use crate::steps::root;
 

@@ -14,7 +14,7 @@ use anyhow::{Result, bail, ensure};
 use clap::Args;
 
 use self::journal::Journal;
-use self::plan::{SoakJob, SoakStage, Variable, SoakWork};
+use self::plan::{SoakJob, SoakStage, SoakWork, Variable};
 use crate::fuzz::Fuzz;
 use crate::programs::binary;
 use crate::steps::{git, run};

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use eggs_proto::text::utc_minute;
 use eggs_proto::{BlockServiceId, ClusterId, Time};
-use eggs_shuckle_core::restored::{BackupContents, BackedUpDisk};
+use eggs_shuckle_core::restored::{BackedUpDisk, BackupContents};
 
 use super::unreadable::UnreadableFiles;
 

@@ -34,10 +34,16 @@ fn path(name: BackupFileName) -> String {
 }
 
 /// Lists a page of backup files. Objects whose names are not valid backup file names are skipped.
-pub(crate) async fn list(objects: &eggs_cloud::Bucket, page: Option<String>) -> eggs_cloud::Result<BackupNamesPage> {
+pub(crate) async fn list(
+    objects: &eggs_cloud::Bucket,
+    page: Option<String>,
+) -> eggs_cloud::Result<BackupNamesPage> {
     let page = objects.list(BACKUP, page).await?;
     let names = page.objects.into_iter().map(|object| object.name);
-    Ok(BackupNamesPage { names: names.filter(|name| BackupFileName::parse(name).is_some()).collect(), next: page.next })
+    Ok(BackupNamesPage {
+        names: names.filter(|name| BackupFileName::parse(name).is_some()).collect(),
+        next: page.next,
+    })
 }
 
 pub(crate) async fn read(

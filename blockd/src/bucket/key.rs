@@ -117,7 +117,10 @@ pub(super) mod tests {
             counted,
         ] {
             let said = find(&[(KEY, &weak)]).unwrap_err();
-            assert!(said.contains(GENERATE_HINT) && (weak.is_empty() || !said.contains(&weak)), "{weak}: {said}");
+            assert!(
+                said.contains(GENERATE_HINT) && (weak.is_empty() || !said.contains(&weak)),
+                "{weak}: {said}"
+            );
         }
         for n in 0..1000_u32 {
             assert!(BucketKey::parse(blake3::hash(&n.to_le_bytes()).to_hex().as_bytes()).is_ok(), "{n}");

@@ -188,7 +188,11 @@ impl Store {
     }
 
     /// Stores a file durably, unless a file with the same name and different contents exists.
-    pub(crate) fn put_backup(&self, name: BackupFileName, bytes: &[u8]) -> Result<BackupPutOutcome, StoreError> {
+    pub(crate) fn put_backup(
+        &self,
+        name: BackupFileName,
+        bytes: &[u8],
+    ) -> Result<BackupPutOutcome, StoreError> {
         let mut files = self.backups.files.lock();
         self.backups.listed.lock().take();
         let folder = self.make_backup_folder()?;

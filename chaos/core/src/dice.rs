@@ -22,7 +22,14 @@ pub(crate) struct Dice {
 }
 
 impl Dice {
-    pub fn throw(&mut self, seed: u64, client: ClientId, op: Op, file: FileId, purpose: RandomDrawPurpose) -> u64 {
+    pub fn throw(
+        &mut self,
+        seed: u64,
+        client: ClientId,
+        op: Op,
+        file: FileId,
+        purpose: RandomDrawPurpose,
+    ) -> u64 {
         let count = self.counts.entry(file).or_default().entry((client, op, purpose)).or_default();
         *count += 1;
         [client.0.into(), purpose as u64, file.0, *count]

@@ -238,7 +238,8 @@ impl ChangeHistories {
     fn is_over(&self, subject: &Subject, now: Duration) -> bool {
         let Some(history) = self.histories.get(subject) else { return true };
         // A cached listing shows a name as its client has last seen it.
-        let listing = self.histories.get(&(subject.0, CachedPart::Listing)).filter(|_| subject.1 != CachedPart::File);
+        let listing =
+            self.histories.get(&(subject.0, CachedPart::Listing)).filter(|_| subject.1 != CachedPart::File);
         let mut listers = listing.into_iter().flat_map(|listing| &listing.views);
         history.is_first_expired(now)
             && listers.all(|(client, view)| view.until <= now || history.seen(*client) > history.first)

@@ -14,7 +14,7 @@ pub use names::NameChange;
 
 use crate::dice::{Dice, RandomDrawPurpose, fraction, hash, mix};
 use crate::locks::RangeLockTable;
-use crate::past::{RecordedChange, Former, Overwritten, ChangeHistories, Subject};
+use crate::past::{ChangeHistories, Former, Overwritten, RecordedChange, Subject};
 use crate::{Cause, ClientId, FileId, Knobs, Op, Preset, Reason};
 
 /// The memory limit for data that changes have replaced (CH-4).
@@ -82,7 +82,11 @@ impl World {
     pub fn join(&mut self, name: &str, knobs: Knobs) -> Option<ClientId> {
         let client = self.id_for(name)?;
         if usize::from(client.0) == self.clients.len() {
-            self.clients.push(SimulatedClient { name: name.to_owned(), knobs: knobs.clone(), matched: Vec::new() });
+            self.clients.push(SimulatedClient {
+                name: name.to_owned(),
+                knobs: knobs.clone(),
+                matched: Vec::new(),
+            });
         }
         self.set(client, knobs);
         Some(client)
@@ -155,7 +159,13 @@ impl World {
     }
 
     /// Returns the actual duration for a delay or TTL that is configured as `knob`.
-    fn time(&mut self, call: &Call<'_>, file: FileId, purpose: RandomDrawPurpose, knob: Duration) -> Duration {
+    fn time(
+        &mut self,
+        call: &Call<'_>,
+        file: FileId,
+        purpose: RandomDrawPurpose,
+        knob: Duration,
+    ) -> Duration {
         let &Knobs { seed, draws, .. } = self.knobs(call.client);
         match (knob.is_zero() || !self.is_covered(call), draws) {
             (true, _) => Duration::ZERO,

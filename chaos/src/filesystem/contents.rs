@@ -54,9 +54,10 @@ impl Filesystem {
         // execute permission has a different meaning, and is kept.
         let set_id = former.mode & if former.mode & 0o010 == 0 { 0o4000 } else { 0o6000 };
         if clears_set_id && set_id != 0 {
-            let _ = self
-                .backing
-                .set(call.file, &RequestedAttributes { mode: Some(former.mode & !set_id), ..RequestedAttributes::default() });
+            let _ = self.backing.set(
+                call.file,
+                &RequestedAttributes { mode: Some(former.mode & !set_id), ..RequestedAttributes::default() },
+            );
         }
         if self.handle(handle)?.is_synchronous() {
             self.world.flush(call);

@@ -10,7 +10,7 @@ use rustix::process::geteuid;
 
 use super::Filesystem;
 use crate::backing::Backing;
-use crate::request::{KernelReply, RequestOrigin, NewNodeKind, RequestedAttributes};
+use crate::request::{KernelReply, NewNodeKind, RequestOrigin, RequestedAttributes};
 
 /// Number of entries in one page of a listing. This is more than fit into one reply to the kernel.
 const PAGE: usize = 512;

@@ -50,7 +50,9 @@ impl ChaosReply {
             (ChaosReply::Create(reply), KernelReply::Created(file, found, handle)) => {
                 reply.created(never, &attr(file, &found), Generation(0), FileHandle(handle), direct);
             }
-            (ChaosReply::Open(reply), KernelReply::Opened(handle)) => reply.opened(FileHandle(handle), direct),
+            (ChaosReply::Open(reply), KernelReply::Opened(handle)) => {
+                reply.opened(FileHandle(handle), direct)
+            }
             (ChaosReply::OpenDirectory(reply), KernelReply::Opened(handle)) => {
                 reply.opened(FileHandle(handle), FopenFlags::empty());
             }

@@ -305,7 +305,9 @@ impl Version {
             Need::Retention => self.name.kept_until.map(SpareReason::Retention),
             Need::OldName => self.old_name(destroyer, now),
             Need::HardLink => (self.other_links > 0).then_some(SpareReason::HardLink),
-            Need::LockedSnapshot => self.pins().find(|pin| pin.is_locked()).cloned().map(SpareReason::Snapshot),
+            Need::LockedSnapshot => {
+                self.pins().find(|pin| pin.is_locked()).cloned().map(SpareReason::Snapshot)
+            }
             Need::Snapshot => self.pins().next().cloned().map(SpareReason::Snapshot),
             Need::InUse => self.in_use_until(destroyer).filter(|&until| until > now).map(SpareReason::InUse),
             Need::ObjectLock => {

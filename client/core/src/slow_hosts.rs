@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use self::placement::{WritableHosts, is_long};
-pub use self::transfer::{TransferProgress, FetchWait};
+pub use self::transfer::{FetchWait, TransferProgress};
 use crate::silence::Silences;
 
 /// Minimum duration of a late call, so that a disk seek or the latency to another site does not count.

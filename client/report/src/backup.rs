@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use eggs_proto::backups::takes_backups;
 use eggs_proto::{BlockServiceId, Time, flags, pb};
-use eggs_shuckle_core::backups::{BackupSummary, BackupLocationStatus};
+use eggs_shuckle_core::backups::{BackupLocationStatus, BackupSummary};
 
 use crate::{Error, Result, Wait};
 
@@ -99,7 +99,9 @@ fn progress(map: &pb::ClusterMapReply, asked_at: Time) -> BackupWaitState {
     if backups.places.is_empty() {
         return BackupWaitState::Failing("no disk can take a backup".to_owned());
     }
-    let lacks = |place: &&BackupLocationStatus| place.cut < asked_at || place.is_bucket && place.complete_at < asked_at;
+    let lacks = |place: &&BackupLocationStatus| {
+        place.cut < asked_at || place.is_bucket && place.complete_at < asked_at
+    };
     let left = backups.places.iter().filter(lacks).collect::<Vec<_>>();
     if let Some(place) = left.iter().find(|place| !place.problem.is_empty()) {
         return BackupWaitState::Failing(format!("{}: {}", place.name(), place.problem));

@@ -335,8 +335,11 @@ impl ClientShared {
                     pb::ShardRequest { header, shard: shard.0.into(), op, share: share.clone() },
                 )
             };
-            let kind =
-                if matches!(op, shard_request::Op::Write(_)) { MeasuredRequestKind::ShardWrite } else { MeasuredRequestKind::ShardRead };
+            let kind = if matches!(op, shard_request::Op::Write(_)) {
+                MeasuredRequestKind::ShardWrite
+            } else {
+                MeasuredRequestKind::ShardRead
+            };
             let deadline = if is_large { deadline.queued() } else { deadline.kept_for(op.kept_for()) };
             let asking = self
                 .with_new_rights(|| self.ask(kind, Target::of(shard, &op), deadline, &attempt), is_denied);
@@ -420,10 +423,18 @@ impl ClientShared {
                 let op = Some(op.clone());
                 self.crossdir_try(peer, pb::CrossdirRequest { header, op, placing: placing.into() })
             };
-            let ask =
-                || self.ask(MeasuredRequestKind::Coordinator, Target::Leader(GroupId::CROSSDIR), self.deadline(), &attempt);
+            let ask = || {
+                self.ask(
+                    MeasuredRequestKind::Coordinator,
+                    Target::Leader(GroupId::CROSSDIR),
+                    self.deadline(),
+                    &attempt,
+                )
+            };
             let asking = self.with_new_rights(ask, is_denied);
-            self.counters.measure(MeasuredRequestKind::Coordinator, debug_span!("coordinator_request"), asking).await
+            self.counters
+                .measure(MeasuredRequestKind::Coordinator, debug_span!("coordinator_request"), asking)
+                .await
         })
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use eggs_client_core::holds::{
-    self, Barrier, Bypass, Change, Done, Holds, Job, JobId, Now, Read, HoldSequence, Urgency, Work,
+    self, Barrier, Bypass, Change, Done, HoldSequence, Holds, Job, JobId, Now, Read, Urgency, Work,
 };
 use eggs_proto::pb::{crossdir_request, shard_reply, shard_request, write_op, write_result};
 use eggs_proto::{InodeId, ServiceError, ShardError, ShardId, pb};

@@ -68,8 +68,12 @@ impl ClientShared {
                 outcome.map(|answer| answer.map(|answer| (answer, peer)))
             }
         };
-        let asking =
-            self.ask(MeasuredRequestKind::Registry, Target::Leader(GroupId::SHUCKLE), Deadline::new(timeout), attempt);
+        let asking = self.ask(
+            MeasuredRequestKind::Registry,
+            Target::Leader(GroupId::SHUCKLE),
+            Deadline::new(timeout),
+            attempt,
+        );
         self.counters.measure(MeasuredRequestKind::Registry, debug_span!("registry_request"), asking).await
     }
 

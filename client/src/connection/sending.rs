@@ -7,7 +7,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use eggs_client_core::layout::Layout;
-use eggs_client_core::slow_hosts::{CompletedCall, HostAddress, HostStatus, TransferProgress, FetchWait, is_long};
+use eggs_client_core::slow_hosts::{
+    CompletedCall, FetchWait, HostAddress, HostStatus, TransferProgress, is_long,
+};
 use eggs_client_core::write::WriteBlock;
 use eggs_proto::limits::BUSY_DISKS_MAX;
 use eggs_proto::{BlockId, BlockServiceId};

@@ -64,7 +64,8 @@ impl ClientShared {
                 let service = BlockServiceId(blocks.first().map_or(0, |block| block.block_service));
                 self.unless_silent(service, self.write_to(peer, blocks))
             };
-            let results = self.send_batched(MeasuredRequestKind::BlockWrite, blocks, about, &BY_BYTES, write).await;
+            let results =
+                self.send_batched(MeasuredRequestKind::BlockWrite, blocks, about, &BY_BYTES, write).await;
             let proof = |result: pb::ProvenBlock| match &result.result {
                 Some(proven_block::Result::Error(error)) if is_busy(error) => {
                     Err(NotWritten::Busy(block_error_message(error)))
@@ -185,7 +186,8 @@ impl ClientShared {
                 refused(reply.error)?;
                 Ok(reply.results)
             };
-            let results = self.send_batched(MeasuredRequestKind::BlockFetch, ranges, about, &BY_BYTES, fetch).await;
+            let results =
+                self.send_batched(MeasuredRequestKind::BlockFetch, ranges, about, &BY_BYTES, fetch).await;
             let data_of = |(result, length): (Result<pb::FetchedRange, String>, usize)| match result
                 .map_err(FetchFailure::Unreachable)?
                 .result
@@ -225,7 +227,8 @@ impl ClientShared {
                 Ok(results)
             };
             let cut = BatchLimits { bytes_max: usize::MAX, items_max: CHECKS_MAX };
-            let results = self.send_batched(MeasuredRequestKind::BlockCheck, blocks, about, &cut, check).await;
+            let results =
+                self.send_batched(MeasuredRequestKind::BlockCheck, blocks, about, &cut, check).await;
             let verdict =
                 |checked: pb::CheckedBlock| checked.error.as_ref().map(fetch_failure).map_or(Ok(()), Err);
             results.into_iter().map(|result| verdict(result.map_err(FetchFailure::Unreachable)?)).collect()
@@ -246,7 +249,8 @@ impl ClientShared {
                 refused(reply.error)?;
                 Ok(reply.results)
             };
-            let results = self.send_batched(MeasuredRequestKind::BlockErase, blocks, about, &BY_BYTES, erase).await;
+            let results =
+                self.send_batched(MeasuredRequestKind::BlockErase, blocks, about, &BY_BYTES, erase).await;
             results.into_iter().map(|result| result.and_then(proof_of)).collect()
         })
     }
@@ -287,8 +291,11 @@ impl ClientShared {
                 let (places, items): (Vec<usize>, Vec<I>) = items.into_iter().unzip();
                 let call = &call;
                 async move {
-                    let limit =
-                        if matches!(kind, MeasuredRequestKind::BlockWrite) { &self.write_limit } else { &self.read_limit };
+                    let limit = if matches!(kind, MeasuredRequestKind::BlockWrite) {
+                        &self.write_limit
+                    } else {
+                        &self.read_limit
+                    };
                     let _turn = limit.acquire().await;
                     let span =
                         debug_span!("block_batch", ?kind, address = %peer.address, blocks = items.len());

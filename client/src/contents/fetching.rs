@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use eggs_client_core::fetch_queue::Ticket;
 use eggs_client_core::read::Fetch;
-use eggs_client_core::slow_hosts::{TransferProgress, FetchWait};
+use eggs_client_core::slow_hosts::{FetchWait, TransferProgress};
 use eggs_wire::Traffic;
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};

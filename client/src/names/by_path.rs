@@ -240,7 +240,12 @@ impl Client {
     }
 
     /// Creates the directories that a walk found missing. Returns the last one.
-    async fn mkdir_rest(&self, walked: WalkOutcome, new: MissingDirPermissions, what: &str) -> Result<InodeId> {
+    async fn mkdir_rest(
+        &self,
+        walked: WalkOutcome,
+        new: MissingDirPermissions,
+        what: &str,
+    ) -> Result<InodeId> {
         let WalkOutcome { inode, rest: names, policies, attributes, .. } = walked;
         let above = match (new, attributes) {
             (MissingDirPermissions::Given(_), _) => Permissions::default(),

@@ -265,7 +265,12 @@ impl ClaimFinder {
     }
 
     /// Adds the claims of the entry that owns an inode, and of its former names that are still kept.
-    async fn names(&self, inode: InodeId, name: Option<EntryHint>, claims: &mut Vec<RedundancyClaim>) -> Result<()> {
+    async fn names(
+        &self,
+        inode: InodeId,
+        name: Option<EntryHint>,
+        claims: &mut Vec<RedundancyClaim>,
+    ) -> Result<()> {
         let Some((directory, mut entry)) = self.owner(inode, name).await? else {
             add(claims, Need::Name, None);
             return Ok(());
@@ -288,7 +293,12 @@ impl ClaimFinder {
 
     /// Adds a claim if a locked snapshot contains the name. The claim has no policies, because a login can
     /// weaken policies (BK-7).
-    async fn lock(&self, directory: InodeId, life: Range<Time>, claims: &mut Vec<RedundancyClaim>) -> Result<()> {
+    async fn lock(
+        &self,
+        directory: InodeId,
+        life: Range<Time>,
+        claims: &mut Vec<RedundancyClaim>,
+    ) -> Result<()> {
         // An anchor has no claims of its own. Its links provide them.
         if directory.is_anchor() || !self.keepers.pins().iter().any(pb::Pin::is_locked) {
             return Ok(());

@@ -31,7 +31,7 @@ pub use claims::ClaimFinder;
 pub use collecting::DeadEntries;
 pub use eggs_client_core::needs::Need;
 pub use eggs_client_core::needs::redundancy::{
-    RedundancyClaim, Redundancy, RestripeProposal, kept_on_disks_for, strongest,
+    Redundancy, RedundancyClaim, RestripeProposal, kept_on_disks_for, strongest,
 };
 #[doc(hidden)]
 pub use expiry::DirectoryEntry;

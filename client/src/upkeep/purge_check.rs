@@ -349,7 +349,9 @@ impl PurgeCheck<'_> {
                 };
                 return format!("the snapshot {} keeps it; `{command}` removes the snapshot", pin.name);
             }
-            SpareReason::Snapshot(_) => "a snapshot keeps it; an admin of the cluster can remove the snapshot",
+            SpareReason::Snapshot(_) => {
+                "a snapshot keeps it; an admin of the cluster can remove the snapshot"
+            }
             SpareReason::Retention(_) => "retention keeps it",
             SpareReason::OldName(..) if published.is_some_and(|published| published.is_covered) => {
                 "`publish` has replaced it, and the retention of its former place keeps it; to remove it all the same, purge the \

@@ -7,7 +7,7 @@ use eggs_proto::InodeId;
 use parking_lot::Mutex;
 
 use crate::error::unless_refused;
-use crate::pages::{self, PagedDirectory, PageVisitor};
+use crate::pages::{self, PageVisitor, PagedDirectory};
 use crate::path::stat_behind_links;
 use crate::run::OperationRun;
 use crate::transfer::TransferMemoryBudget;
@@ -74,7 +74,9 @@ impl CacheTree {
         let mut files = Vec::new();
         for path in paths {
             match stat_behind_links(&self.view, path).await {
-                Ok(found) if found.is_directory() => trees.push(PagedDirectory::root(found.inode, path.into(), ())),
+                Ok(found) if found.is_directory() => {
+                    trees.push(PagedDirectory::root(found.inode, path.into(), ()))
+                }
                 Ok(found) => files.push((TreePath::from(path), found.inode)),
                 Err(error) => self.run.tolerate(error)?,
             }

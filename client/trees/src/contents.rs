@@ -8,7 +8,7 @@ use eggs_client::{Entry, View};
 use eggs_proto::InodeId;
 
 use crate::error::unless_missing;
-use crate::pages::{self, PagedDirectory, PageVisitor};
+use crate::pages::{self, PageVisitor, PagedDirectory};
 use crate::run::OperationRun;
 use crate::{About, ClusterPath, Event, Result, TreePath, Trees};
 

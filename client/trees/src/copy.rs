@@ -9,7 +9,7 @@ use eggs_client::{
 use eggs_proto::{InodeId, InodeType, Time, policy};
 
 use crate::error::unless_refused;
-use crate::pages::{self, PagedDirectory, PageVisitor};
+use crate::pages::{self, PageVisitor, PagedDirectory};
 use crate::path::behind_links;
 use crate::run::OperationRun;
 use crate::transfer::Transfer;
@@ -18,7 +18,7 @@ use crate::transfer::destination::{
 };
 use crate::transfer::hard_links::{CopyName, LinkedFile};
 use crate::transfer::inherit::{CopyAttributes, EmptyDestinationCache};
-use crate::transfer::sending::{Original, ClusterFileUpload};
+use crate::transfer::sending::{ClusterFileUpload, Original};
 use crate::walk;
 use crate::xattrs::MirroredXattrs;
 use crate::{
@@ -160,7 +160,12 @@ impl CopyTree {
         pages::visit(self.clone(), &self.view, vec![root], &self.transfer.run).await
     }
 
-    fn destination(&self, found: Option<&Metadata>, path: TreePath, parent: Directory) -> TreeCopyDestination {
+    fn destination(
+        &self,
+        found: Option<&Metadata>,
+        path: TreePath,
+        parent: Directory,
+    ) -> TreeCopyDestination {
         TreeCopyDestination {
             path,
             directory: parent,
@@ -175,7 +180,8 @@ impl CopyTree {
         let more = to.more.clone();
         match to.path.name() {
             Some(name) if self.exactly => {
-                make_or_update(client, &to.directory, name, to.attributes, more, MirroredXattrs::Objects).await
+                make_or_update(client, &to.directory, name, to.attributes, more, MirroredXattrs::Objects)
+                    .await
             }
             Some(name) => {
                 let own = CopyAttributes { attributes: to.attributes, more };
@@ -257,8 +263,10 @@ impl CopyTree {
         to: &TreePath,
         into: &Directory,
     ) -> Result {
-        let own =
-            CopyAttributes { attributes: self.attributes(found, 0o644), more: self.more(Some(file.metadata())) };
+        let own = CopyAttributes {
+            attributes: self.attributes(found, 0o644),
+            more: self.more(Some(file.metadata())),
+        };
         let CopyAttributes { attributes, more } = self.with_inherited(own, file.inode(), to, into).await?;
         let sending = ClusterFileUpload {
             transfer: &self.transfer,
@@ -384,12 +392,20 @@ impl PageVisitor for CopyTree {
         Ok(())
     }
 
-    fn below(&self, node: &PagedDirectory<TreeCopyDestination>, entry: &Entry) -> Option<TreeCopyDestination> {
+    fn below(
+        &self,
+        node: &PagedDirectory<TreeCopyDestination>,
+        entry: &Entry,
+    ) -> Option<TreeCopyDestination> {
         let to = &node.state;
         Some(self.destination(entry.metadata.as_ref(), to.path.join(&entry.name), to.directory.clone()))
     }
 
-    async fn page(&self, node: &PagedDirectory<TreeCopyDestination>, mut entries: Vec<Entry>) -> Result<bool> {
+    async fn page(
+        &self,
+        node: &PagedDirectory<TreeCopyDestination>,
+        mut entries: Vec<Entry>,
+    ) -> Result<bool> {
         for entry in &entries {
             if let Some(found) = &entry.metadata {
                 self.report_if_later(found, || node.path.join(&entry.name));

@@ -9,7 +9,7 @@ use eggs_proto::{InodeId, InodeType, SpecialFile};
 use parking_lot::Mutex;
 
 use crate::options::options;
-use crate::pages::{self, PagedDirectory, PageVisitor};
+use crate::pages::{self, PageVisitor, PagedDirectory};
 use crate::path::stat_behind_links;
 use crate::run::OperationRun;
 use crate::{ClusterPath, Event, Operation, Result, Totals, TreePath, Trees};

@@ -216,7 +216,11 @@ impl Follower {
         Ok(self.source.insert(source).clone())
     }
 
-    fn round<'a>(&'a mut self, source: &'a Client, replica: &'a FollowDestination) -> BoxFuture<'a, Result<Round>> {
+    fn round<'a>(
+        &'a mut self,
+        source: &'a Client,
+        replica: &'a FollowDestination,
+    ) -> BoxFuture<'a, Result<Round>> {
         Box::pin(async move {
             let every = self.options.every.unwrap_or(FollowOptions::EVERY);
             let before = self.last.as_ref().map(|last| last.entries);
@@ -252,7 +256,12 @@ impl Follower {
 
     /// Snapshots the result of an incomplete round. A failover goes back to the newest snapshot, so it must
     /// contain the files that were copied.
-    async fn keep_incomplete(&self, replica: &FollowDestination, record: &mut FollowRecord, at: Time) -> Result {
+    async fn keep_incomplete(
+        &self,
+        replica: &FollowDestination,
+        record: &mut FollowRecord,
+        at: Time,
+    ) -> Result {
         let (snapshot, is_new) = replica.keep_state(at).await?;
         replica.remove_older_snapshots().await?;
         record.note_problem("some files cannot be copied, and the follower's log names them").await?;
@@ -265,7 +274,12 @@ impl Follower {
         Ok(())
     }
 
-    async fn check_not_emptied(&self, source: &Client, settled: &SettledSource, replica: &FollowDestination) -> Result {
+    async fn check_not_emptied(
+        &self,
+        source: &Client,
+        settled: &SettledSource,
+        replica: &FollowDestination,
+    ) -> Result {
         let then = source.at(settled.at);
         let now = self.trees.client.at(Time::ZERO);
         if settled.surely_has_files
@@ -285,8 +299,14 @@ impl Follower {
 
     /// Checks that the destination may be replaced, and records that the following changes are made by this
     /// follower.
-    async fn claim(&mut self, source: &Client, replica: &FollowDestination, now: Time) -> Result<FollowRecord> {
-        let mut record = FollowRecord::read(&self.trees.client, replica.directory(), source, &self.from).await?;
+    async fn claim(
+        &mut self,
+        source: &Client,
+        replica: &FollowDestination,
+        now: Time,
+    ) -> Result<FollowRecord> {
+        let mut record =
+            FollowRecord::read(&self.trees.client, replica.directory(), source, &self.from).await?;
         if let Some(doubt) = replica.reason_to_confirm(&record, now).await? {
             if !self.is_confirmed {
                 record.note_problem(&doubt).await?;

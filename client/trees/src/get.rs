@@ -21,12 +21,12 @@ use crate::local::leftovers::{make_or_tidy, remove_leftovers};
 use crate::local::write::LocalFileAttributes;
 use crate::local::{NO_NAME, ShortPath};
 use crate::overlap::{CopyEnds, Direction};
-use crate::pages::{self, PagedDirectory, PageVisitor};
+use crate::pages::{self, PageVisitor, PagedDirectory};
 use crate::run::OperationRun;
 use crate::transfer::Transfer;
 use crate::transfer::hard_links::LinkedFile;
 use crate::{About, ClusterPath, Copied, CopyOptions, Error, Event, Hint, Operation, Result, Trees};
-use files::{Downloader, DownloadDirectory};
+use files::{DownloadDirectory, Downloader};
 use large::{begin_to_fill, is_half_filled};
 
 impl Trees {
@@ -216,7 +216,9 @@ impl PageVisitor for Downloader {
         Some(Download {
             source: node.state.source.join(&entry.name),
             local: node.state.local.join(OsStr::from_bytes(&entry.name)),
-            attributes: Some(entry.metadata.as_ref().map_or_else(LocalFileAttributes::usual, LocalFileAttributes::of)),
+            attributes: Some(
+                entry.metadata.as_ref().map_or_else(LocalFileAttributes::usual, LocalFileAttributes::of),
+            ),
             may_overwrite: false,
         })
     }

@@ -97,7 +97,8 @@ async fn matching(view: &View, path: &ClusterPath, last: GlobNameScope) -> Resul
         let pattern = Pattern::typed(text).map_err(|why| Error::refused(path, why))?;
         let mut next = Vec::new();
         let widest = if at + 1 == names.len() { last } else { GlobNameScope::Living };
-        let parts: &[GlobNameScope] = if widest == GlobNameScope::Living { &[widest] } else { &[GlobNameScope::Living, widest] };
+        let parts: &[GlobNameScope] =
+            if widest == GlobNameScope::Living { &[widest] } else { &[GlobNameScope::Living, widest] };
         for above in &found {
             let literal = above.join(name);
             if is_among(view, &literal, widest).await? {

@@ -100,7 +100,8 @@ impl Visitor for OrderedTree {
 impl OrderedTree {
     async fn open(&self, inode: InodeId, path: TreePath, depth: u32) -> Result<OrderedWalkNode> {
         let options = ListOptions { attributes: self.options.attributes, ..ListOptions::default() };
-        let mut node = OrderedWalkNode { listing: self.view.list_inode(inode, options), path, depth, next: None };
+        let mut node =
+            OrderedWalkNode { listing: self.view.list_inode(inode, options), path, depth, next: None };
         self.read_ahead(&mut node).await.map(|()| node)
     }
 

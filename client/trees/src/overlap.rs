@@ -132,7 +132,13 @@ impl<'a> CopyEnds<'a> {
 
     /// Returns whether the copy would both read and modify the current tree there. Reading history is safe,
     /// because writes do not change it.
-    async fn is_reached(&self, view: &View, part: &MountedSubtree, shown: &Path, cluster: &Path) -> Result<bool> {
+    async fn is_reached(
+        &self,
+        view: &View,
+        part: &MountedSubtree,
+        shown: &Path,
+        cluster: &Path,
+    ) -> Result<bool> {
         match self.direction {
             // Virtual paths such as `.eggs/at/TIME` do not exist in the cluster.
             Direction::IntoCluster => Ok(exists(view, shown).await? && !part.shows_past()),

@@ -8,7 +8,7 @@ use eggs_proto::Time;
 
 use crate::error::unless_missing;
 use crate::options::options;
-use crate::pages::{self, PagedDirectory, PageVisitor};
+use crate::pages::{self, PageVisitor, PagedDirectory};
 use crate::path::stat_behind_links;
 use crate::run::OperationRun;
 use crate::{About, ClusterPath, Operation, Result, Trees};

@@ -101,7 +101,12 @@ impl<V: PageVisitor> Pager<V> {
             return None;
         }
         let state = self.visitor.below(node, entry)?;
-        Some(PagedDirectory { inode: entry.target, path: node.path.join(&entry.name), depth: node.depth + 1, state })
+        Some(PagedDirectory {
+            inode: entry.target,
+            path: node.path.join(&entry.name),
+            depth: node.depth + 1,
+            state,
+        })
     }
 }
 

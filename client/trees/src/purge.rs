@@ -124,7 +124,12 @@ impl Trees {
     }
 }
 
-async fn purge(run: &OperationRun, path: &ClusterPath, options: &PurgeOptions, purged: &mut Purged) -> Result {
+async fn purge(
+    run: &OperationRun,
+    path: &ClusterPath,
+    options: &PurgeOptions,
+    purged: &mut Purged,
+) -> Result {
     let living = unless_missing(run.client().stat(path).await).about(path)?;
     // The reply from the path's shard has just updated the client's view of the cluster's time.
     let ago = |age: Duration| run.client().instant_at(run.client().date().saturating_sub(age));
@@ -147,7 +152,8 @@ async fn purge(run: &OperationRun, path: &ClusterPath, options: &PurgeOptions, p
     *purged = *visitor.purged.lock();
     result?;
     // Check the shared files again, because the files that shared their contents may have been purged later.
-    let files = [&visitor.unchecked, &visitor.shared].map(|files| std::mem::take(&mut *files.lock())).concat();
+    let files =
+        [&visitor.unchecked, &visitor.shared].map(|files| std::mem::take(&mut *files.lock())).concat();
     for (_, bytes) in Upkeep::new(run.client()).nameless(files).await.about(path)? {
         purged.shared_files += 1;
         purged.shared_bytes = purged.shared_bytes.saturating_add(bytes);
@@ -318,7 +324,12 @@ impl PurgeTree {
 
     /// Returns whether a subdirectory of `node` is spared together with everything below it. Such a tree
     /// counts as one entry.
-    async fn spares_tree(&self, node: &PurgeDirectory, death: &Death, entered: &mut Entered<PurgeDirectory>) -> Result<bool> {
+    async fn spares_tree(
+        &self,
+        node: &PurgeDirectory,
+        death: &Death,
+        entered: &mut Entered<PurgeDirectory>,
+    ) -> Result<bool> {
         // Only trees replaced by `publish` need a request, because other directories take their history with
         // them.
         if !is_replaced_name(&death.name) {
@@ -372,8 +383,10 @@ impl PurgeTree {
         if let Some(anchor) = anchor {
             self.meet_link(anchor, Some(PurgeDirectory::new(anchor, path.into(), PurgeScope::NAME)));
         }
-        let there =
-            living.map(|inode| PurgeDirectory { lives: true, ..PurgeDirectory::new(inode, path.into(), PurgeScope::tree(inode)) });
+        let there = living.map(|inode| PurgeDirectory {
+            lives: true,
+            ..PurgeDirectory::new(inode, path.into(), PurgeScope::tree(inode))
+        });
         let mut roots = Entered { children: there.into_iter().collect(), ..Entered::new() };
         let above = PurgeDirectory::new(parent, TreePath::from(&path.parent()), PurgeScope::name(path));
         while !deaths.is_empty() {
@@ -452,7 +465,10 @@ impl PurgeTree {
         while let Some(page) = listing.next_page().await.about(&node.path)? {
             for entry in &page {
                 if let Some(anchor) = entry.metadata.as_ref().and_then(Metadata::anchor) {
-                    self.meet_link(anchor, Some(PurgeDirectory::new(anchor, node.path.join(&entry.name), node.scope)));
+                    self.meet_link(
+                        anchor,
+                        Some(PurgeDirectory::new(anchor, node.path.join(&entry.name), node.scope)),
+                    );
                 }
             }
             for Entry { name, target, created_at, .. } in
@@ -470,7 +486,10 @@ impl PurgeTree {
                 };
                 if !self.spares_tree(node, &entry, entered).await? {
                     let path = node.path.join(&entry.name);
-                    entered.children.push(PurgeDirectory { lives: true, ..PurgeDirectory::new(target, path, node.scope) });
+                    entered.children.push(PurgeDirectory {
+                        lives: true,
+                        ..PurgeDirectory::new(target, path, node.scope)
+                    });
                 }
             }
         }
@@ -479,7 +498,12 @@ impl PurgeTree {
 
     /// Purges files and links, and queues deleted directories to be visited first. This includes directories
     /// that were deleted too recently to be purged themselves.
-    async fn purge(&self, node: &PurgeDirectory, deaths: Vec<Death>, entered: &mut Entered<PurgeDirectory>) -> Result {
+    async fn purge(
+        &self,
+        node: &PurgeDirectory,
+        deaths: Vec<Death>,
+        entered: &mut Entered<PurgeDirectory>,
+    ) -> Result {
         let &PurgeDirectory { inode: directory, ref path, scope, .. } = node;
         let (below, others): (Vec<_>, Vec<_>) =
             deaths.into_iter().partition(|death| death.owned && death.target.is_directory());
@@ -490,7 +514,9 @@ impl PurgeTree {
             let path = path.join(&death.name);
             let inode = death.target;
             let death = Some(death).filter(|death| self.is_due(death));
-            entered.children.push(PurgeDirectory { death, ..PurgeDirectory::new(inode, path, scope.below(inode)) });
+            entered
+                .children
+                .push(PurgeDirectory { death, ..PurgeDirectory::new(inode, path, scope.below(inode)) });
         }
         let due: Vec<Death> = others.into_iter().filter(|death| self.is_due(death)).collect();
         for deaths in due.chunks(NAMES_AT_ONCE) {
@@ -505,7 +531,9 @@ impl PurgeTree {
                 let path = || if directory.is_anchor() { path.clone() } else { path.join(&death.name) };
                 entered.broken |= self.run.is_refused(self.note(node, death, path, outcome).await)?;
                 if let Some(&anchor) = anchors.get(&death.target).filter(|_| is_gone) {
-                    entered.children.extend(self.after_link(PurgeDirectory::new(anchor, path(), scope)).await?);
+                    entered
+                        .children
+                        .extend(self.after_link(PurgeDirectory::new(anchor, path(), scope)).await?);
                 }
             }
             if self.unchecked.lock().len() >= UNCHECKED_FILES_MAX {

@@ -48,7 +48,12 @@ impl Trees {
     }
 }
 
-async fn remove(run: &OperationRun, path: &ClusterPath, options: &RemoveOptions, removed: &mut Removed) -> Result {
+async fn remove(
+    run: &OperationRun,
+    path: &ClusterPath,
+    options: &RemoveOptions,
+    removed: &mut Removed,
+) -> Result {
     let client = run.client();
     if path.is_root() {
         return Err(Error::refused(path, "the root directory cannot be removed"));
@@ -165,7 +170,12 @@ impl Visitor for RemoveTree {
 
 impl RemoveTree {
     /// Counts the files of a directory that were removed. Returns true if some were refused.
-    fn count(&self, node: &RemovalDirectory, names: &[Bytes], removed: Vec<eggs_client::Result<()>>) -> Result<bool> {
+    fn count(
+        &self,
+        node: &RemovalDirectory,
+        names: &[Bytes],
+        removed: Vec<eggs_client::Result<()>>,
+    ) -> Result<bool> {
         let mut refused = false;
         for (name, removed) in names.iter().zip(removed) {
             // Another program may have removed the file already.

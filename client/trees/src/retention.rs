@@ -118,7 +118,13 @@ impl RetentionEvaluator {
             0 => u64::try_from(GRACE.as_nanos()).unwrap_or(u64::MAX),
             grace => grace,
         };
-        Ok(Some(RetentionEvaluator { client: client.clone(), upkeep, now: keepers.read_at(), keepers, grace_ns }))
+        Ok(Some(RetentionEvaluator {
+            client: client.clone(),
+            upkeep,
+            now: keepers.read_at(),
+            keepers,
+            grace_ns,
+        }))
     }
 
     /// Returns the retention rule for one directory.
@@ -151,9 +157,9 @@ impl RetentionEvaluator {
         Ok(match reason {
             None => Verdict::Goes,
             Some(SpareReason::Snapshot(pin)) => Verdict::Pinned(pin),
-            Some(SpareReason::Retention(until) | SpareReason::OldName(_, until) | SpareReason::InUse(until)) => {
-                Verdict::Stays(until)
-            }
+            Some(
+                SpareReason::Retention(until) | SpareReason::OldName(_, until) | SpareReason::InUse(until),
+            ) => Verdict::Stays(until),
             Some(SpareReason::ObjectLock(state)) if !state.has_legal_hold => {
                 Verdict::Stays(Time(state.locked_until))
             }

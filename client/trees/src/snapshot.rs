@@ -135,7 +135,8 @@ impl Trees {
             let mut all = self.client.listed_snapshots().await.about("")?;
             if let Some(path) = path {
                 let found =
-                    SnapshotCandidates::by(&self.client, all.iter().map(candidate).collect(), path, None).await?;
+                    SnapshotCandidates::by(&self.client, all.iter().map(candidate).collect(), path, None)
+                        .await?;
                 let found = found
                     .snapshots
                     .iter()
@@ -178,7 +179,9 @@ impl Trees {
         let mut snapshots =
             self.client.listed_snapshots().await.about("")?.iter().map(candidate).collect::<Vec<_>>();
         let candidates = match of {
-            SnapshotOf::Path(path) => SnapshotCandidates::by(&self.client, snapshots, path, Some(name)).await?,
+            SnapshotOf::Path(path) => {
+                SnapshotCandidates::by(&self.client, snapshots, path, Some(name)).await?
+            }
             SnapshotOf::Inode(inode) => {
                 snapshots.retain(|(_, snapshot)| snapshot.directory == *inode && snapshot.name == name);
                 SnapshotCandidates { there: None, snapshots }
@@ -266,14 +269,22 @@ impl SnapshotCandidates {
 
 /// Partitions the snapshots. The first group has the snapshots of the directory that is at the path now, and
 /// the snapshots that were created under the path. The second has all others.
-fn by_path(snapshots: Vec<SnapshotCandidate>, there: Option<InodeId>, path: &str) -> (Vec<SnapshotCandidate>, Vec<SnapshotCandidate>) {
+fn by_path(
+    snapshots: Vec<SnapshotCandidate>,
+    there: Option<InodeId>,
+    path: &str,
+) -> (Vec<SnapshotCandidate>, Vec<SnapshotCandidate>) {
     snapshots.into_iter().partition(|(listed_at, snapshot)| {
         there == Some(*listed_at) || there == Some(snapshot.directory) || snapshot.path == path
     })
 }
 
 /// Returns the snapshots whose directories were deleted under `path`.
-async fn of_deleted(client: &Client, path: &ClusterPath, mut snapshots: Vec<SnapshotCandidate>) -> Result<Vec<SnapshotCandidate>> {
+async fn of_deleted(
+    client: &Client,
+    path: &ClusterPath,
+    mut snapshots: Vec<SnapshotCandidate>,
+) -> Result<Vec<SnapshotCandidate>> {
     let mut missing: BTreeSet<InodeId> = snapshots.iter().map(|(listed_at, _)| *listed_at).collect();
     // The ancestor directories may have been deleted too, but they existed at the snapshot's instant. All
     // snapshots together have at most `PINS_MAX` distinct instants.

@@ -210,7 +210,10 @@ fn without_zone(text: &str) -> Option<TypedTimeForm> {
         return since_1970(seconds).map(TypedTimeForm::Exact);
     }
     let before = text.strip_suffix("ago").unwrap_or(text).trim();
-    parse_duration(before).map(TypedTimeForm::Ago).ok().or_else(|| text.parse().map(TypedTimeForm::Exact).ok())
+    parse_duration(before)
+        .map(TypedTimeForm::Ago)
+        .ok()
+        .or_else(|| text.parse().map(TypedTimeForm::Exact).ok())
 }
 
 /// Parses a day with an optional time of day, without a zone.
@@ -242,7 +245,9 @@ fn of_day(text: &str) -> Option<TypedTimeForm> {
             let found = WEEKDAYS.iter().position(is_it).and_then(|n| i8::try_from(n).ok());
             match found.and_then(|n| Weekday::from_monday_zero_offset(n).ok()) {
                 Some(weekday) => Some(TypedTimeForm::Last(weekday, time)),
-                None => Date::strptime("%Y-%m-%d", day).ok().map(|date| TypedTimeForm::Date(date.to_datetime(time))),
+                None => Date::strptime("%Y-%m-%d", day)
+                    .ok()
+                    .map(|date| TypedTimeForm::Date(date.to_datetime(time))),
             }
         }
     }

@@ -8,7 +8,7 @@ use eggs_client::{Census, Client, ClientError, Entry, Usage, View};
 use parking_lot::Mutex;
 
 use crate::options::options;
-use crate::pages::{self, PagedDirectory, PageVisitor};
+use crate::pages::{self, PageVisitor, PagedDirectory};
 use crate::path::stat_behind_links;
 use crate::run::OperationRun;
 use crate::walk::{self, Entered, Visitor};
@@ -70,7 +70,11 @@ impl Trees {
                     return walk::visit(Arc::new(visitor), vec![root], &run).await;
                 }
                 let visitor = SumTree { run: run.clone(), report_depth: options.report_depth };
-                let root = PagedDirectory::root(found.inode, path, HistoricalTotals { own: totals.clone(), above: None });
+                let root = PagedDirectory::root(
+                    found.inode,
+                    path,
+                    HistoricalTotals { own: totals.clone(), above: None },
+                );
                 pages::visit(Arc::new(visitor), view, vec![root], &run).await
             };
             run.finish(result.await, *totals.lock())

@@ -7,7 +7,7 @@ use eggs_proto::{InodeId, Time};
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 
-use crate::local::notes::{ResumeState, Note};
+use crate::local::notes::{Note, ResumeState};
 use crate::{About, ClusterPath, Error, Result, Trees};
 
 /// Maximum number of shards queried concurrently.

@@ -10,7 +10,7 @@ use eggs_proto::{InodeId, Time};
 use parking_lot::Mutex;
 
 use crate::options::options;
-use crate::pages::{self, PagedDirectory, PageVisitor};
+use crate::pages::{self, PageVisitor, PagedDirectory};
 use crate::path::stat_behind_links;
 use crate::run::OperationRun;
 use crate::transfer::TransferMemoryBudget;
@@ -122,7 +122,9 @@ impl VerifyTree {
                 found => found,
             };
             match found {
-                Ok(found) if found.is_directory() => trees.push(PagedDirectory::root(found.inode, path.into(), ())),
+                Ok(found) if found.is_directory() => {
+                    trees.push(PagedDirectory::root(found.inode, path.into(), ()))
+                }
                 Ok(Metadata { inode, size, .. }) => {
                     files.push(FileToVerify { path: path.into(), inode, size, died_at: None });
                 }

@@ -256,7 +256,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_refusal_breaks_those_above_and_nobody_else() {
-        let recorder = Arc::new(RecordingVisitor { refuse_enter: Some("rab"), ..RecordingVisitor::default() });
+        let recorder =
+            Arc::new(RecordingVisitor { refuse_enter: Some("rab"), ..RecordingVisitor::default() });
         let outcome = visit(recorder.clone(), "r".into()).await;
         assert_eq!(outcome, Err(ErrorKind::Incomplete));
         let log = recorder.log.lock();
@@ -268,7 +269,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_final_failure_ends_it() {
-        let recorder = Arc::new(RecordingVisitor { finally_refuse: Some("ra"), ..RecordingVisitor::default() });
+        let recorder =
+            Arc::new(RecordingVisitor { finally_refuse: Some("ra"), ..RecordingVisitor::default() });
         let outcome = visit(recorder.clone(), "r".into()).await;
         assert_eq!(outcome, Err(ErrorKind::Stopped));
         assert!(!recorder.log.lock().iter().any(|line| line.starts_with("leave r ")));

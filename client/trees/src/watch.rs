@@ -21,7 +21,7 @@ use crate::options::options;
 use crate::path::find_behind_links;
 use crate::run::OperationRun;
 use crate::{ClusterPath, Differences, Error, ErrorKind, Event, Hint, Result, Trees, times};
-use cursor::{WatchCursor, CursorFile};
+use cursor::{CursorFile, WatchCursor};
 
 options! {
     /// Options of [`Trees::watch`]. By default, the watch begins now and does not save its cursor.

@@ -57,7 +57,8 @@ pub(crate) fn is_location_specific(name: &[u8]) -> bool {
 
 /// Returns whether this user may copy the attribute into the cluster.
 pub(crate) fn is_kept(name: &[u8]) -> bool {
-    !is_location_specific(name) && (is_of_user(name) || acl::is_acl(name) || rustix::process::geteuid().is_root())
+    !is_location_specific(name)
+        && (is_of_user(name) || acl::is_acl(name) || rustix::process::geteuid().is_root())
 }
 
 /// Returns the attributes that exact copies of a file in the cluster keep.

@@ -23,7 +23,9 @@ use self::ending::{EndedTransaction, Forgetting};
 use crate::locks::Locks;
 use crate::machine::{self, Effect, Pending};
 use crate::moves::MoveScheduler;
-use crate::transaction::{MoveProgress, NextAction, StepOutcome, StepRequest, TransactionSteps, steps_of, waits};
+use crate::transaction::{
+    MoveProgress, NextAction, StepOutcome, StepRequest, TransactionSteps, steps_of, waits,
+};
 
 /// Maximum number of transactions that may wait for one lock. Further ones are refused as busy, so that one
 /// stuck directory does not fill the coordinator.
@@ -467,7 +469,13 @@ impl Driver {
         self.ask(transaction, request, now, out);
     }
 
-    fn ask(&mut self, transaction: TransactionId, mut request: StepRequest, now: Time, out: &mut Vec<Output>) {
+    fn ask(
+        &mut self,
+        transaction: TransactionId,
+        mut request: StepRequest,
+        now: Time,
+        out: &mut Vec<Output>,
+    ) {
         if let Some(running) = self.running.get(&transaction) {
             request.sign(&running.by, &running.areas);
         }
@@ -477,7 +485,8 @@ impl Driver {
         self.timers.insert((timer, DriverTimer::Step(transaction)));
         if let Some(running) = self.running.get_mut(&transaction) {
             let last_error = String::new();
-            running.phase = TransactionPhase::Asking(Asking { request, tag, attempts: 1, sent: true, timer, last_error });
+            running.phase =
+                TransactionPhase::Asking(Asking { request, tag, attempts: 1, sent: true, timer, last_error });
         }
     }
 

@@ -11,7 +11,7 @@ use prost::Message;
 use serde_json::{Value, json};
 
 use crate::controller::call;
-use crate::grpc::{UnixGrpcClient, Code};
+use crate::grpc::{Code, UnixGrpcClient};
 use crate::pb;
 use crate::pb::volume_capability::access_mode::Mode;
 use crate::pb::volume_content_source::{self, SnapshotSource, VolumeSource};

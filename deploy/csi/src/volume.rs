@@ -100,7 +100,10 @@ mod tests {
     fn a_path_is_in_the_context_or_is_the_id() {
         let context =
             HashMap::from([(PATH.to_owned(), "/a".to_owned()), ("other".to_owned(), String::new())]);
-        assert_eq!(VolumeMountSource::of("/b", &context).unwrap(), VolumeMountSource { path: "/a".to_owned(), at: None });
+        assert_eq!(
+            VolumeMountSource::of("/b", &context).unwrap(),
+            VolumeMountSource { path: "/a".to_owned(), at: None }
+        );
         assert_eq!(VolumeMountSource::of("/b", &HashMap::new()).unwrap().path, "/b");
         for id in ["", "b", "--all", "/a/../b", "/a/.", "/a\n"] {
             assert!(VolumeMountSource::of(id, &HashMap::new()).is_err(), "{id:?}");

@@ -26,7 +26,8 @@ pub(crate) struct BackedUpFile {
 
 const FORMAT: BackedUpFile =
     BackedUpFile { name: "FORMAT", is_whole: |bytes| !eggs_daemon::directory::is_damaged_format(bytes) };
-const MANIFEST: BackedUpFile = BackedUpFile { name: manifest::FILE, is_whole: |bytes| !Manifest::is_damaged(bytes) };
+const MANIFEST: BackedUpFile =
+    BackedUpFile { name: manifest::FILE, is_whole: |bytes| !Manifest::is_damaged(bytes) };
 /// All files that have copies. `FORMAT` is written last, because it identifies the cluster that the others
 /// belong to.
 const ALL: [BackedUpFile; 5] = [

@@ -12,7 +12,7 @@ use eggs_trees::path::quoted;
 use crate::error::{StartError, refused};
 use crate::layout::ClusterLayout;
 use crate::stores::Lost;
-use crate::survey::{SurveyedDisk, Site, resolve, survey};
+use crate::survey::{Site, SurveyedDisk, resolve, survey};
 use crate::{copies, grown, locate, stores};
 
 /// The folder in which `eggsctl restore` works until it has finished.
@@ -28,7 +28,9 @@ pub(crate) fn check(data: &Path, given: &[PathBuf]) -> Result<(), StartError> {
     let manifest = copies::manifest(data);
     let lost = match &manifest {
         Some(manifest) => stores::lost(&ClusterLayout::remembered(data, manifest)),
-        None if REPLICAS.iter().any(|&hosts| stores::lost(&ClusterLayout::new(data, hosts)).is_none()) => None,
+        None if REPLICAS.iter().any(|&hosts| stores::lost(&ClusterLayout::new(data, hosts)).is_none()) => {
+            None
+        }
         None => stores::lost(&ClusterLayout::new(data, 1)),
     };
     let Some(mut lost) = lost else { return Ok(()) };

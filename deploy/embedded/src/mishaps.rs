@@ -17,7 +17,7 @@ use crate::error::{StartError, refused};
 use crate::layout::ClusterLayout;
 use crate::loss::word;
 use crate::named::Given;
-use crate::survey::{SiteContents, Site, for_each_path_concurrently, resolve};
+use crate::survey::{Site, SiteContents, for_each_path_concurrently, resolve};
 use crate::{copies, grown, locate};
 
 /// A log longer than this gets the extra read only if its store clearly stopped before the backup. The

@@ -18,7 +18,7 @@ use crate::error::{StartError, refused};
 use crate::layout::ClusterLayout;
 use crate::loss::word;
 use crate::manifest::DISKS_MAX;
-use crate::survey::{SurveyedDisk, SiteContents, Site};
+use crate::survey::{Site, SiteContents, SurveyedDisk};
 
 /// The folder of a disk, as in `/mnt/a` or `/mnt/a:HDD`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -91,7 +91,13 @@ pub(crate) enum NamedDiskState {
 impl NamedDisk {
     /// Describes the disk found at `site`.
     pub fn found(site: &Site, disk: &SurveyedDisk, state: NamedDiskState) -> NamedDisk {
-        NamedDisk { path: site.path.clone(), id: disk.id, class: disk.class, mount: site.mount.clone(), state }
+        NamedDisk {
+            path: site.path.clone(),
+            id: disk.id,
+            class: disk.class,
+            mount: site.mount.clone(),
+            state,
+        }
     }
 
     fn new(site: &Site, class: u8) -> NamedDisk {
@@ -179,7 +185,8 @@ impl Naming<'_> {
         let by_id = self.layout.named.iter().find(|(_, named)| named.id == disk.id).map(|(&n, _)| n);
         // The ids of the default folders are not recorded.
         let was_here = |n: &usize| {
-            let is_left = !self.layout.named.contains_key(n) && matches!(self.sites[*n].found, SiteContents::Vacant);
+            let is_left =
+                !self.layout.named.contains_key(n) && matches!(self.sites[*n].found, SiteContents::Vacant);
             is_left && self.is_ours(disk) && self.layout.domain(*n) == disk.domain
         };
         if let Some(n) = by_id.or_else(|| (0..self.sites.len()).find(was_here)) {
@@ -199,7 +206,9 @@ impl Naming<'_> {
             SiteContents::Disk(disk) if self.is_ours(disk) || disk.id == named.id => {
                 return NamedDisk::found(site, disk, NamedDiskState::Present);
             }
-            _ if is_free && !is_replaced => return NamedDisk { state: NamedDiskState::Retired, ..named.clone() },
+            _ if is_free && !is_replaced => {
+                return NamedDisk { state: NamedDiskState::Retired, ..named.clone() };
+            }
             SiteContents::Disk(disk) => {
                 format!("the disk there belongs to another cluster ({})", disk.owner.cluster)
             }
@@ -222,8 +231,12 @@ impl Naming<'_> {
         let site = &given.site;
         let refuse = |why: &str| Err(refused(&site.path, why));
         let named = match &site.found {
-            SiteContents::Disk(disk) if self.is_ours(disk) => NamedDisk::found(site, disk, NamedDiskState::Present),
-            SiteContents::Disk(disk) if self.layout.is_restored => NamedDisk::found(site, disk, NamedDiskState::Foreign),
+            SiteContents::Disk(disk) if self.is_ours(disk) => {
+                NamedDisk::found(site, disk, NamedDiskState::Present)
+            }
+            SiteContents::Disk(disk) if self.layout.is_restored => {
+                NamedDisk::found(site, disk, NamedDiskState::Foreign)
+            }
             SiteContents::Disk(disk) => {
                 return Err(is_foreign(&site.path, disk.owner.cluster, all.iter().map(|given| &given.site)));
             }

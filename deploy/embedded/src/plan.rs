@@ -10,7 +10,7 @@ use crate::cluster::{Config, More};
 use crate::error::{StartError, refused};
 use crate::layout::ClusterLayout;
 use crate::manifest::{Manifest, disks_default};
-use crate::named::{Given, NamedDisk, Naming, NamedDiskState, is_foreign};
+use crate::named::{Given, NamedDisk, NamedDiskState, Naming, is_foreign};
 use crate::survey::{resolve, survey};
 use crate::{locate, loss, mishaps};
 
@@ -84,7 +84,8 @@ impl ClusterLayout {
 
     /// Reads the IDs of the disks that this start has created.
     pub fn learn_new_disks(&mut self) -> Result<(), StartError> {
-        let new = self.named.values_mut().filter(|named| named.state == NamedDiskState::New).collect::<Vec<_>>();
+        let new =
+            self.named.values_mut().filter(|named| named.state == NamedDiskState::New).collect::<Vec<_>>();
         let sites = survey(&new.iter().map(|named| named.path.clone()).collect::<Vec<_>>());
         for (named, site) in new.into_iter().zip(sites) {
             let disk = site.disk().ok_or_else(|| refused(&site.path, "it could not be formatted"))?;
@@ -100,7 +101,8 @@ impl ClusterLayout {
     /// Refuses a disk of another cluster that the backup of this one did not list.
     pub fn refuse_unlisted(&self, map: &pb::ClusterMapReply) -> Result<(), StartError> {
         let is_listed = |named: &NamedDisk| map.block_services.iter().any(|disk| disk.id == named.id.0);
-        let unlisted = self.named.values().filter(|named| named.state == NamedDiskState::Foreign && !is_listed(named));
+        let unlisted =
+            self.named.values().filter(|named| named.state == NamedDiskState::Foreign && !is_listed(named));
         let sites = survey(&unlisted.map(|named| named.path.clone()).collect::<Vec<_>>());
         let refusal = sites
             .iter()
@@ -113,8 +115,10 @@ impl ClusterLayout {
         if self.is_read_only {
             return;
         }
-        let there =
-            self.named.values().filter(|named| matches!(named.state, NamedDiskState::Present | NamedDiskState::Foreign));
+        let there = self
+            .named
+            .values()
+            .filter(|named| matches!(named.state, NamedDiskState::Present | NamedDiskState::Foreign));
         locate::leave_notes(&there.map(|named| named.path.clone()).collect::<Vec<_>>(), &self.data);
     }
 }

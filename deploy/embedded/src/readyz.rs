@@ -27,7 +27,10 @@ pub(crate) struct ReadinessChecker {
 
 impl ReadinessChecker {
     pub fn new() -> ReadinessChecker {
-        ReadinessChecker { obstacle: watch::Sender::new(Some(Obstacle::OutOfTouch)), probed: CancellationToken::new() }
+        ReadinessChecker {
+            obstacle: watch::Sender::new(Some(Obstacle::OutOfTouch)),
+            probed: CancellationToken::new(),
+        }
     }
 
     /// Returns the function that answers probes. That function fails once the checker has stopped.

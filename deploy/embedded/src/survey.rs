@@ -122,7 +122,9 @@ fn find(path: &Path) -> SiteContents {
         Ok(Contents::Absent | Contents::Empty) => return SiteContents::Vacant,
         Err(error) => return SiteContents::Unusable(error.problem.to_string()),
     };
-    let Some(peeked) = peek(path) else { return SiteContents::Unusable("its owner cannot be read".to_owned()) };
+    let Some(peeked) = peek(path) else {
+        return SiteContents::Unusable("its owner cannot be read".to_owned());
+    };
     SiteContents::Disk(SurveyedDisk {
         id: identity.service,
         class: identity.storage_class,

@@ -191,7 +191,8 @@ impl DiskChange {
 /// # Disks
 impl Setup<'_> {
     async fn disks_as_they_are(&self) -> Result<DiskChange> {
-        let all = [ServiceSettingsFile::read(HostService::Host)?, ServiceSettingsFile::read(HostService::Blockd)?];
+        let all =
+            [ServiceSettingsFile::read(HostService::Host)?, ServiceSettingsFile::read(HostService::Blockd)?];
         let why = "this machine has no disks in /etc/eggsfs: run this on a host. If `eggsctl up` runs here, stop it, and name the new \
                    disk at its start: `eggsctl up --disk PATH`";
         let none = || Error::Refused(why.to_owned());

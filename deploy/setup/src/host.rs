@@ -68,18 +68,21 @@ impl Host {
         let name = HostArgs { host: self.name.clone() }.name().map_err(Error::Refused)?;
         let host = self.advertise.clone().map_or_else(|| machine::address(&name, others), Ok)?;
         let wrong = |_| Error::Refused(format!("{host}: a name or an address without a port is expected"));
-        let address = advertised_address(&format!("{host}:{}", HostService::Shuckle.port())).map_err(wrong)?;
+        let address =
+            advertised_address(&format!("{host}:{}", HostService::Shuckle.port())).map_err(wrong)?;
         // A host that is not the first of its list never founds a cluster.
         let peers =
             others.iter().filter(|other| **other != address).chain([&address]).cloned().collect::<Vec<_>>();
-        let services: &[HostService] = if self.one_process { &[HostService::Host] } else { &HostService::SEPARATE };
+        let services: &[HostService] =
+            if self.one_process { &[HostService::Host] } else { &HostService::SEPARATE };
         let unused = if self.one_process { HostService::Shuckle } else { HostService::Host };
         if ServiceSettingsFile::read(unused)?.has("advertise")
             || self.one_process && ServiceSettingsFile::read(HostService::Blockd)?.has("disk")
         {
             return Err(Error::Refused(format!("this host is set up already, with {}", unused.program())));
         }
-        let old_address = ServiceSettingsFile::read(services[0])?.texts("advertise").pop().filter(|old| *old != address);
+        let old_address =
+            ServiceSettingsFile::read(services[0])?.texts("advertise").pop().filter(|old| *old != address);
         let mut all = Vec::new();
         for &service in services {
             let port = service.port();
@@ -341,8 +344,9 @@ impl Setup<'_> {
 pub fn readdress_command(unreachable: &[String]) -> Option<String> {
     let is_stale =
         |address: &String| unreachable.contains(address) && eggs_daemon::is_foreign_address(address);
-    let mut registries =
-        [HostService::Host, HostService::Shuckle].into_iter().filter_map(|service| ServiceSettingsFile::read(service).ok());
+    let mut registries = [HostService::Host, HostService::Shuckle]
+        .into_iter()
+        .filter_map(|service| ServiceSettingsFile::read(service).ok());
     let registry = registries.find(|settings| settings.texts("advertise").iter().any(is_stale))?;
     let name = HostArgs { host: registry.texts("host").pop() }.name().ok()?;
     let address = machine::address(&name, &[]).unwrap_or_else(|_| "ADDRESS".to_owned());

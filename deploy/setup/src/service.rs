@@ -13,8 +13,13 @@ pub(crate) enum HostService {
 
 impl HostService {
     /// The services of a host with one process for each, in the order in which they start.
-    pub const SEPARATE: [HostService; 5] =
-        [HostService::Shuckle, HostService::Shard, HostService::Crossdir, HostService::Blockd, HostService::Janitor];
+    pub const SEPARATE: [HostService; 5] = [
+        HostService::Shuckle,
+        HostService::Shard,
+        HostService::Crossdir,
+        HostService::Blockd,
+        HostService::Janitor,
+    ];
 
     /// Returns the name of the service's settings file, without the extension.
     pub fn name(self) -> &'static str {

@@ -65,7 +65,9 @@ impl From<TransferError> for CacheApiError {
     fn from(error: TransferError) -> CacheApiError {
         match error {
             TransferError::Busy => CacheApiError(StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
-            TransferError::Cut | TransferError::Silent => CacheApiError(StatusCode::BAD_REQUEST, error.to_string()),
+            TransferError::Cut | TransferError::Silent => {
+                CacheApiError(StatusCode::BAD_REQUEST, error.to_string())
+            }
             TransferError::Cluster(error) => error.into(),
         }
     }

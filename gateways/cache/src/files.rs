@@ -9,7 +9,9 @@ use axum::extract::{Request, State};
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::IntoResponse;
 use eggs_client::{AtPeer, FileReader, Refusal, Replace};
-use eggs_transfer::{HttpTransferBudget, RequestBody, Selection, Unsatisfiable, attachment_type, download, upload};
+use eggs_transfer::{
+    HttpTransferBudget, RequestBody, Selection, Unsatisfiable, attachment_type, download, upload,
+};
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 
@@ -53,7 +55,13 @@ pub(crate) async fn answer(State(state): State<Arc<CacheServerState>>, request: 
     }
 }
 
-async fn send(state: &CacheServerState, path: &[u8], file: FileReader, request: HeaderMap, method: Method) -> Answer {
+async fn send(
+    state: &CacheServerState,
+    path: &[u8],
+    file: FileReader,
+    request: HeaderMap,
+    method: Method,
+) -> Answer {
     let Selection { range, status, headers } = match Selection::of(&file, &request) {
         Ok(selection) => selection,
         Err(Unsatisfiable { headers }) => {

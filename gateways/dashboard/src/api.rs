@@ -103,8 +103,9 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for JsonBody<T> {
     type Rejection = Error;
 
     async fn from_request(request: Request, state: &S) -> Result<JsonBody<T>> {
-        let Json(input) =
-            Json::from_request(request, state).await.map_err(|why| ApiErrorCode::Invalid.with(why.body_text()))?;
+        let Json(input) = Json::from_request(request, state)
+            .await
+            .map_err(|why| ApiErrorCode::Invalid.with(why.body_text()))?;
         Ok(JsonBody(input))
     }
 }

@@ -69,7 +69,11 @@ pub(crate) struct DashboardCaller {
 }
 
 /// Refuses cross-site requests, and records the sender of all others.
-pub(crate) async fn guard(State(state): State<Arc<DashboardState>>, mut request: Request, next: Next) -> Response {
+pub(crate) async fn guard(
+    State(state): State<Arc<DashboardState>>,
+    mut request: Request,
+    next: Next,
+) -> Response {
     let mut response = match check_site(&request) {
         Ok(()) => {
             // An unauthenticated sender is refused by the routes that extract the sender. The login and
@@ -98,7 +102,11 @@ pub(crate) async fn guard(State(state): State<Arc<DashboardState>>, mut request:
 
 /// Middleware that refreshes a session for routes that use the port's caller. The port gives no rights to a
 /// session whose pass was invalidated by a revocation.
-pub(crate) async fn renew(State(state): State<Arc<DashboardState>>, mut request: Request, next: Next) -> Response {
+pub(crate) async fn renew(
+    State(state): State<Arc<DashboardState>>,
+    mut request: Request,
+    next: Next,
+) -> Response {
     let at_port = caller_of(request.extensions());
     let has_no_role = matches!(at_port, access::Caller::Known { role: Role::Stranger, .. });
     // If the request has no pass, the sender can only have been identified by a cookie.
@@ -129,9 +137,8 @@ fn check_site(request: &Request) -> Result<()> {
     if ![Method::GET, Method::HEAD].contains(request.method())
         && !request.headers().contains_key(REQUEST_HEADER)
     {
-        return Err(
-            ApiErrorCode::Forbidden.with("a request that changes something needs the header X-Eggs-Request: 1")
-        );
+        return Err(ApiErrorCode::Forbidden
+            .with("a request that changes something needs the header X-Eggs-Request: 1"));
     }
     Ok(())
 }

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
 use crate::error::{ApiErrorCode, Result};
-use crate::passes::{UserPasses, TIMEOUT, ceiling};
+use crate::passes::{TIMEOUT, UserPasses, ceiling};
 
 /// Maximum number of clients, each of which has connections to many hosts. At the limit, the client that has
 /// been idle longest is evicted.

@@ -46,7 +46,9 @@ impl ApiErrorCode {
         match (error, error.refusal()) {
             _ if error.is_not_kept() => ApiErrorCode::NotKept,
             (ClientError::Invalid(_), _) => ApiErrorCode::Invalid,
-            (_, Some(Refusal::Invalid | Refusal::InvalidName | Refusal::NameTooLong)) => ApiErrorCode::Invalid,
+            (_, Some(Refusal::Invalid | Refusal::InvalidName | Refusal::NameTooLong)) => {
+                ApiErrorCode::Invalid
+            }
             (_, Some(Refusal::NotFound | Refusal::NotDirectory)) => ApiErrorCode::NotFound,
             (_, Some(Refusal::PermissionDenied)) => ApiErrorCode::Forbidden,
             (_, Some(Refusal::Exists)) => ApiErrorCode::Exists,

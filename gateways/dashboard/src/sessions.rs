@@ -80,7 +80,8 @@ impl Sessions {
     pub fn take_link(&self, link: &str, gate: &Gate, now: Instant) -> Result<Pass> {
         let found = self.links.lock().0.remove(&hash(link));
         found.and_then(|held| held.valid_pass(gate, now)).ok_or_else(|| {
-            ApiErrorCode::Login.with("this link was used, or is too old: `eggsctl dashboard` prints a new one")
+            ApiErrorCode::Login
+                .with("this link was used, or is too old: `eggsctl dashboard` prints a new one")
         })
     }
 
@@ -126,7 +127,13 @@ impl Sessions {
     /// Replaces the session's pass with the user's current one if it is invalid or older than `age_max`. The
     /// session ends if the user gets no pass, or one with a different role. Fails if the pass is invalid and
     /// the registry does not respond.
-    pub async fn refresh(&self, token: &str, gate: &Gate, passes: &UserPasses, age_max: Duration) -> Result<()> {
+    pub async fn refresh(
+        &self,
+        token: &str,
+        gate: &Gate,
+        passes: &UserPasses,
+        age_max: Duration,
+    ) -> Result<()> {
         let Some(earlier) = self.due(token, gate, age_max, Instant::now()) else { return Ok(()) };
         let is_good = gate.is_good(&earlier);
         let wait_max = if is_good { NEWER_PASS_WAIT_MAX } else { passes::TIMEOUT };
@@ -134,9 +141,8 @@ impl Sessions {
             Ok(Ok(present)) => present,
             _ if is_good => return Ok(()),
             _ => {
-                return Err(
-                    ApiErrorCode::Unavailable.with("your rights have changed, and the registry does not answer")
-                );
+                return Err(ApiErrorCode::Unavailable
+                    .with("your rights have changed, and the registry does not answer"));
             }
         };
         let mut sessions = self.sessions.lock();

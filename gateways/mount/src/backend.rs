@@ -119,7 +119,13 @@ impl MountedCluster {
         self.client.is_being_removed(directory).await
     }
 
-    async fn page(&self, at: Time, directory: InodeId, after: &Bytes, plus: bool) -> Result<Page, MountCallError> {
+    async fn page(
+        &self,
+        at: Time,
+        directory: InodeId,
+        after: &Bytes,
+        plus: bool,
+    ) -> Result<Page, MountCallError> {
         let page = if after.is_empty() { FIRST_PAGE } else { PAGE };
         let options = ListOptions { after: after.clone(), attributes: true, page, ..ListOptions::default() };
         let mut listing = self.client.at(at).list_inode(directory, options);
@@ -165,7 +171,11 @@ impl MountedCluster {
     }
 
     /// Returns the instant at which the directory changed, if that is known.
-    pub async fn remove(&self, place: &NameInDir, is_directory: bool) -> Result<Option<Time>, MountCallError> {
+    pub async fn remove(
+        &self,
+        place: &NameInDir,
+        is_directory: bool,
+    ) -> Result<Option<Time>, MountCallError> {
         let directory = self.directory(place.directory)?;
         Ok(if is_directory {
             // The coordinator may have changed the directory again since.
@@ -286,7 +296,12 @@ fn remove_xattr(name: &Bytes) -> SetAttributes {
 }
 
 impl RunningMount {
-    async fn set_acl(&self, node: Option<NodeId>, inode: InodeId, change: &AclChange) -> Result<(), MountCallError> {
+    async fn set_acl(
+        &self,
+        node: Option<NodeId>,
+        inode: InodeId,
+        change: &AclChange,
+    ) -> Result<(), MountCallError> {
         let set = |remove: Option<Bytes>| {
             let changes = AttributeChanges {
                 mode: change.mode,
@@ -331,7 +346,12 @@ impl RunningMount {
     }
 
     /// Looks up a name. If `open` is set, the same request also opens the file under that handle.
-    async fn lookup(&self, view: View, place: &NameInDir, open: Option<HandleId>) -> Result<Answer, MountCallError> {
+    async fn lookup(
+        &self,
+        view: View,
+        place: &NameInDir,
+        open: Option<HandleId>,
+    ) -> Result<Answer, MountCallError> {
         let (there, reader) = match open {
             Some(_) => {
                 let (metadata, reader) =
@@ -400,7 +420,11 @@ impl RunningMount {
     }
 
     /// Makes a call. A file that was opened is kept under its handle.
-    pub async fn answer(self: &Arc<Self>, id: RequestId, question: &Question) -> Result<Answer, MountCallError> {
+    pub async fn answer(
+        self: &Arc<Self>,
+        id: RequestId,
+        question: &Question,
+    ) -> Result<Answer, MountCallError> {
         let cluster = &self.cluster;
         let request = &question.request;
         let node = request.about().1.map(|(node, _)| node);
@@ -420,7 +444,9 @@ impl RunningMount {
         Ok(match &question.call {
             Call::Lookup { view, place, open } => match self.lookup(*view, place, *open).await {
                 // An area's history must also be reachable from a root that the user may only traverse.
-                Err(MountCallError::Cluster(error)) if error.is_outside_grants() && place.name == EGGS_NAME => {
+                Err(MountCallError::Cluster(error))
+                    if error.is_outside_grants() && place.name == EGGS_NAME =>
+                {
                     return Err(Errno::NOENT.into());
                 }
                 found => found?,

@@ -230,7 +230,10 @@ impl Filesystem for Kernel {
     }
 
     fn getattr(&self, header: &fuser::Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        self.ask(Request::Attributes { node: node(ino) }, FuseReplySlot::Attributes(reply).of("getattr", header));
+        self.ask(
+            Request::Attributes { node: node(ino) },
+            FuseReplySlot::Attributes(reply).of("getattr", header),
+        );
     }
 
     fn statx(
@@ -631,7 +634,10 @@ impl Filesystem for Kernel {
     }
 
     fn listxattr(&self, header: &fuser::Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
-        self.ask(Request::Xattrs { node: node(ino), room: size }, FuseReplySlot::Xattr(reply).of("listxattr", header));
+        self.ask(
+            Request::Xattrs { node: node(ino), room: size },
+            FuseReplySlot::Xattr(reply).of("listxattr", header),
+        );
     }
 
     fn removexattr(&self, header: &fuser::Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {

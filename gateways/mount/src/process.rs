@@ -168,7 +168,11 @@ pub fn serve_at<'a>(
 
 /// Answers each `umount` that has left copies of the mount behind, once the files that programs have closed
 /// are stored. Never returns.
-fn answer_umount(mount: &RunningMount, connection: &FuseConnection, grace: Duration) -> impl Future<Output = ()> {
+fn answer_umount(
+    mount: &RunningMount,
+    connection: &FuseConnection,
+    grace: Duration,
+) -> impl Future<Output = ()> {
     let listener = mount.record.get().and_then(|record| record.listen().ok());
     async move {
         while let Some(listener) = &listener

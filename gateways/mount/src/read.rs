@@ -13,7 +13,7 @@ use eggs_proto::InodeId;
 use metrics::counter;
 use parking_lot::Mutex;
 
-use self::pieces::{ReadAheadBudget, Pieces, chunks_of};
+use self::pieces::{Pieces, ReadAheadBudget, chunks_of};
 
 /// The files that are open for reading, by handle.
 #[derive(Debug, Default)]

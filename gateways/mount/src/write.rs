@@ -219,7 +219,11 @@ impl RunningMount {
         }
     }
 
-    pub async fn remove(&self, place: &NameInDir, is_directory: bool) -> Result<Option<Time>, MountCallError> {
+    pub async fn remove(
+        &self,
+        place: &NameInDir,
+        is_directory: bool,
+    ) -> Result<Option<Time>, MountCallError> {
         let node = self.names().written_at(place);
         self.settle_links(node).await;
         let pause = paused(self.written_at(place).as_ref()).await?;

@@ -218,7 +218,10 @@ impl Bucket {
 
     async fn search(&self, key: &Key, opens: bool) -> S3Result<KeySearchResult> {
         let Some(first) = &key.file else {
-            return Ok(KeySearchResult { found: self.find_directory(&key.directories).await?, is_versioned: false });
+            return Ok(KeySearchResult {
+                found: self.find_directory(&key.directories).await?,
+                is_versioned: false,
+            });
         };
         let mut name = first.clone();
         for _ in 0..TRIES_MAX {

@@ -246,7 +246,9 @@ impl Callers {
             let oldest = all.values().map(|(_, used)| *used).min();
             all.retain(|_, (_, used)| Some(*used) != oldest);
         }
-        let new = Arc::new(CachedAccessKey { key, asked: now, was_answered: true, client: None, caller: None }.into());
+        let new = Arc::new(
+            CachedAccessKey { key, asked: now, was_answered: true, client: None, caller: None }.into(),
+        );
         Ok(Arc::clone(&all.entry(id.to_owned()).or_insert((new, now)).0))
     }
 

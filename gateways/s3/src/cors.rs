@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use eggs_client::{Refusal, Time};
-use eggs_s3_core::cors::{self, METHODS, CorsSharing};
+use eggs_s3_core::cors::{self, CorsSharing, METHODS};
 use eggs_s3_core::key;
 use http::header::{self, HeaderName};
 use http::{HeaderMap, HeaderValue, Method, Request, Response};

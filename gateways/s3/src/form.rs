@@ -10,7 +10,7 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use data_encoding::{BASE64, HEXLOWER_PERMISSIVE};
 use eggs_s3_core::form::{
-    FIELDS_BYTES_MAX, FieldReader, FormFileReader, PostForm, Policy, Signature, Success, FormSignatureVersion,
+    FIELDS_BYTES_MAX, FieldReader, FormFileReader, FormSignatureVersion, Policy, PostForm, Signature, Success,
 };
 use eggs_s3_core::{key, xml};
 use futures_util::{StreamExt as _, TryStreamExt as _};
@@ -116,7 +116,9 @@ async fn authorize(form: &PostForm, callers: &Callers) -> S3Result<(Signer, Rang
 
 fn is_valid_signature(signature: &Signature<'_>, secret: &str) -> bool {
     let (key, encoding) = match signature.version {
-        FormSignatureVersion::V2 => (hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, secret.as_bytes()), BASE64),
+        FormSignatureVersion::V2 => {
+            (hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, secret.as_bytes()), BASE64)
+        }
         FormSignatureVersion::V4 { scope } => {
             let first = hmac::Key::new(hmac::HMAC_SHA256, format!("AWS4{secret}").as_bytes());
             let derive = |key: hmac::Key, word: &str| {

@@ -29,7 +29,7 @@ use crate::cors::{self, Origins};
 use crate::error::InS3 as _;
 use crate::exchange::RequestExchange;
 use crate::operations::{FIRST_REGION, Operations, Query, WAIT_MAX};
-use crate::signature::{Signer, SignatureVerification, Verifier};
+use crate::signature::{SignatureVerification, Signer, Verifier};
 use crate::sums::{Claims, Hasher, as_text, text};
 use crate::{form, rewrite};
 
@@ -50,13 +50,17 @@ pub struct S3RequestHandler {
 
 impl S3RequestHandler {
     pub fn new(callers: Callers, settings: &Settings) -> S3RequestHandler {
-        let budget = HttpTransferBudget::new(settings.memory_mib(), WAIT_MAX).with_gauge("eggs_s3_memory_bytes");
+        let budget =
+            HttpTransferBudget::new(settings.memory_mib(), WAIT_MAX).with_gauge("eggs_s3_memory_bytes");
         let domains = Domains(settings.domains.as_slice().into());
         let origins = Origins(settings.cors_origins.as_slice().into());
         let mut builder = S3ServiceBuilder::new(Operations::new(budget.clone(), origins.clone(), settings));
         // This service sees no signatures, but `s3s` checks access only if it has keys.
         builder.set_auth(callers.clone());
-        builder.set_access(GatewayAccessCheck { callers: callers.clone(), anonymous_lists: !settings.anonymous_no_list });
+        builder.set_access(GatewayAccessCheck {
+            callers: callers.clone(),
+            anonymous_lists: !settings.anonymous_no_list,
+        });
         builder.set_validation(BucketNameValidator);
         S3RequestHandler {
             verifier: Verifier::new(callers.clone(), domains.clone(), BucketNameValidator),
@@ -70,7 +74,11 @@ impl S3RequestHandler {
         }
     }
 
-    async fn route(&self, request: Request<Incoming>, exchange: &Arc<RequestExchange>) -> S3Result<Response<Body>> {
+    async fn route(
+        &self,
+        request: Request<Incoming>,
+        exchange: &Arc<RequestExchange>,
+    ) -> S3Result<Response<Body>> {
         let (mut parts, incoming) = request.into_parts();
         if parts.method == Method::OPTIONS {
             let _ = exchange.operation.set("Preflight");
@@ -122,7 +130,11 @@ impl S3RequestHandler {
         Ok(receipt.answer(self.run(parts, file).await?))
     }
 
-    async fn verify_and_run(&self, request: Request<Body>, address: &BucketAddress) -> S3Result<Response<Body>> {
+    async fn verify_and_run(
+        &self,
+        request: Request<Body>,
+        address: &BucketAddress,
+    ) -> S3Result<Response<Body>> {
         let (mut parts, mut body) = match self.verifier.verify(request).await? {
             SignatureVerification::Verified(request) => request.into_parts(),
             SignatureVerification::Refused(response) => return Ok(response),
@@ -150,7 +162,8 @@ impl S3RequestHandler {
 
     pub async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Response<Body> {
         let began = Instant::now();
-        let exchange = Arc::new(RequestExchange { page: self.origins.page(&request), ..RequestExchange::default() });
+        let exchange =
+            Arc::new(RequestExchange { page: self.origins.page(&request), ..RequestExchange::default() });
         let has_body = !request.body().is_end_stream();
         let answered = self.route(request, &exchange).await;
         let body = exchange.body.lock().take();

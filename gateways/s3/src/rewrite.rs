@@ -102,7 +102,11 @@ pub fn has_xml(request: &Parts, query: &Query) -> bool {
 }
 
 /// Reads an XML body. Returns it in plain form, with the memory reserved for parsing it.
-pub async fn xml(headers: &HeaderMap, mut body: Body, budget: &HttpTransferBudget) -> S3Result<(Body, Reserved)> {
+pub async fn xml(
+    headers: &HeaderMap,
+    mut body: Body,
+    budget: &HttpTransferBudget,
+) -> S3Result<(Body, Reserved)> {
     let length_max = if headers.contains_key(header::TRANSFER_ENCODING) {
         XML_BYTES_MAX
     } else {

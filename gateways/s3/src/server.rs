@@ -11,7 +11,7 @@ use std::time::Duration;
 use eggs_client::{Client, ClientBuilder};
 use eggs_daemon::server::{self, BindError};
 use eggs_daemon::{BoxFuture, CancellationToken};
-use eggs_transfer::{SILENCE_MAX, IdleTimer};
+use eggs_transfer::{IdleTimer, SILENCE_MAX};
 use eggs_wire::{BrowserCertificate, Buffered};
 use futures_util::future::{FutureExt as _, OptionFuture};
 use hyper::server::conn::http1;

@@ -13,7 +13,7 @@ use futures_util::future::poll_immediate;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt as _, TryFutureExt as _, TryStreamExt as _};
 
-use crate::{HttpTransferBudget, Error, Reserved, Result};
+use crate::{Error, HttpTransferBudget, Reserved, Result};
 
 /// The initial read-ahead. A range of up to this length is read in one go.
 const AHEAD_BYTES_MIN: u64 = 1 << 20;
@@ -67,7 +67,11 @@ pub fn memory(length: u64, ahead: u64, stripe: u64) -> u64 {
     length.min(ahead + 2 * ahead.min(SEGMENT_BYTES_MAX).max(stripe))
 }
 
-async fn read_part(budget: HttpTransferBudget, file: FileReader, range: Range<u64>) -> Result<(Bytes, Reserved)> {
+async fn read_part(
+    budget: HttpTransferBudget,
+    file: FileReader,
+    range: Range<u64>,
+) -> Result<(Bytes, Reserved)> {
     let length = range.end - range.start;
     let reserved = budget.reserve(length).await?;
     let bytes = file.read_part(range.start, length as usize).await?;

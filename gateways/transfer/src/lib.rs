@@ -15,7 +15,7 @@ mod range;
 mod upload;
 
 pub use attachment::attachment_type;
-pub use body::{RequestBody, SILENCE_MAX, IdleTimer};
+pub use body::{IdleTimer, RequestBody, SILENCE_MAX};
 pub use budget::{HttpTransferBudget, Reserved};
 pub use eggs_s3_core::media_type;
 pub use range::{Selection, Unsatisfiable, range_of};

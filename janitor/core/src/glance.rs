@@ -135,7 +135,14 @@ impl Glance {
     }
 
     /// Judges a file that was made at `made_at`, and whose name began or ended at `named_at`.
-    pub fn at(&self, file: InodeId, made_at: Time, named_at: Time, tiers: &pb::Tiers, now: Time) -> GlanceDecision {
+    pub fn at(
+        &self,
+        file: InodeId,
+        made_at: Time,
+        named_at: Time,
+        tiers: &pb::Tiers,
+        now: Time,
+    ) -> GlanceDecision {
         if made_at.max(named_at).saturating_add(LATE_NAMES) > self.since || self.unfinished.contains(&file) {
             return GlanceDecision::Examine;
         }

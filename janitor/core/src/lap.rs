@@ -91,7 +91,11 @@ mod tests {
             ("too early to say", standings(5, 0, 0, &[900; 3]), Lap::GoesOn),
             ("alone", standings(20, 0, 0, &[]), Lap::KeptUp),
         ] {
-            assert_eq!(now.since(&start, InFlightLimits { spans: 8, block_bytes_max: 10 }), expected, "{what}");
+            assert_eq!(
+                now.since(&start, InFlightLimits { spans: 8, block_bytes_max: 10 }),
+                expected,
+                "{what}"
+            );
         }
     }
 }

@@ -56,7 +56,11 @@ pub(super) async fn run(context: &JanitorContext, mut due: watch::Receiver<Vec<p
 }
 
 /// Checks an area and reports the result to the registry. Returns the number of the area.
-async fn check_and_report(context: &JanitorContext, area: pb::Area, mut due: watch::Receiver<Vec<pb::Area>>) -> u64 {
+async fn check_and_report(
+    context: &JanitorContext,
+    area: pb::Area,
+    mut due: watch::Receiver<Vec<pb::Area>>,
+) -> u64 {
     let marking = marking_to_check(&area);
     let work = async {
         let unchecked = tree(context, &area).await?;
@@ -196,7 +200,10 @@ impl AreaCheck<'_> {
     /// Tells the shard of `step` where the targets of its former names are. Returns how many entries that has
     /// changed.
     async fn departed(&mut self, step: &pb::MarkArea, targets: &[u64]) -> u32 {
-        locate(self.context, step, targets).await.map_err(|error| self.transient_error = Some(error)).unwrap_or(0)
+        locate(self.context, step, targets)
+            .await
+            .map_err(|error| self.transient_error = Some(error))
+            .unwrap_or(0)
     }
 }
 

@@ -156,7 +156,10 @@ async fn round(
 }
 
 /// Returns whether a file that is complete in the last backup now lacks a copy, for example after a restripe.
-async fn has_lost_copies(context: &JanitorContext, writer: &BackupWriter<ServedPlace>) -> Result<bool, BackupError> {
+async fn has_lost_copies(
+    context: &JanitorContext,
+    writer: &BackupWriter<ServedPlace>,
+) -> Result<bool, BackupError> {
     let complete_at = writer.complete_at();
     if complete_at.is_unset() {
         return Ok(false);

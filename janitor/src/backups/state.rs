@@ -135,7 +135,9 @@ impl BackupTracker {
     }
 
     pub(super) fn forget_all(&self) {
-        self.state.send_modify(|state| *state = BackupTrackerState { hurries: state.hurries, ..BackupTrackerState::default() });
+        self.state.send_modify(|state| {
+            *state = BackupTrackerState { hurries: state.hurries, ..BackupTrackerState::default() }
+        });
     }
 
     pub(super) fn is_held(&self) -> bool {
@@ -154,8 +156,9 @@ impl BackupTracker {
     /// Returns the disks that are backup places, if the last round on each succeeded and no drill is running.
     pub(super) fn complete_disks(&self) -> Option<BTreeSet<BlockServiceId>> {
         let state = self.state.borrow();
-        let is_complete =
-            |progress: &BackupPlaceProgress| progress.report.current_at != 0 && progress.report.problem.is_empty();
+        let is_complete = |progress: &BackupPlaceProgress| {
+            progress.report.current_at != 0 && progress.report.problem.is_empty()
+        };
         let are_complete = !state.disks.is_empty() && state.disks.values().all(is_complete);
         (are_complete && state.hold.is_none()).then(|| state.disks.keys().copied().collect())
     }

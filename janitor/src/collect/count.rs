@@ -13,7 +13,7 @@ use futures_util::stream::{self, StreamExt, TryStreamExt};
 use pb::JanitorTaskKind::JanitorTaskCollect as Collect;
 
 use super::pace::{effort, rest};
-use super::round::{PlacesCache, PLACES_TOGETHER, CollectionRound};
+use super::round::{CollectionRound, PLACES_TOGETHER, PlacesCache};
 use super::{HOSTS_IN_FLIGHT, JOB_POLL_INTERVAL, first_due, goes_on};
 use crate::context::JanitorContext;
 use crate::jobs;
@@ -138,7 +138,12 @@ impl BacklogCounter<'_> {
     }
 
     /// Counts in one directory. `directories` is the number of directories that are read concurrently.
-    async fn count(&self, directory: InodeId, rule: Rule, directories: usize) -> Result<(), BacklogCountError> {
+    async fn count(
+        &self,
+        directory: InodeId,
+        rule: Rule,
+        directories: usize,
+    ) -> Result<(), BacklogCountError> {
         let CollectionRound { context, now, .. } = self.round;
         if rule.keeps_all(*now) {
             return Ok(());
@@ -168,7 +173,10 @@ impl BacklogCounter<'_> {
 
 /// Counts the entries that will be removed. Entries that are, or may be, on the path to a snapshot are kept
 /// (GC-9).
-async fn add(CollectionRound { context, keepers, .. }: &CollectionRound<'_>, judged: Vec<(pb::Entry, Verdict)>) {
+async fn add(
+    CollectionRound { context, keepers, .. }: &CollectionRound<'_>,
+    judged: Vec<(pb::Entry, Verdict)>,
+) {
     for (entry, verdict) in judged {
         if verdict == Verdict::Goes
             && matches!(keepers.pin_behind(&context.upkeep, &entry).await, Ok(None))

@@ -11,7 +11,7 @@ use eggs_proto::{InodeId, ShardId, pb};
 use pb::JanitorTaskKind::JanitorTaskCollect as Collect;
 
 use super::WAITS;
-use super::round::{PlacesCache, PLACES_TOGETHER, CollectionRound};
+use super::round::{CollectionRound, PLACES_TOGETHER, PlacesCache};
 use crate::context::{JanitorContext, others};
 use crate::jobs;
 
@@ -75,7 +75,11 @@ pub(super) struct JobResumePoint {
 }
 
 impl<'a> JobAttempt<'a> {
-    pub fn new(context: &'a JanitorContext, job: &'a pb::Job, before: Option<JobResumePoint>) -> JobAttempt<'a> {
+    pub fn new(
+        context: &'a JanitorContext,
+        job: &'a pb::Job,
+        before: Option<JobResumePoint>,
+    ) -> JobAttempt<'a> {
         let share = context.maintenance_share();
         let cursor =
             job.progress.as_ref().and_then(|progress| <[u8; 8]>::try_from(&progress.cursor[..]).ok());
@@ -98,7 +102,12 @@ impl<'a> JobAttempt<'a> {
         let JobAttempt { context, job, share, is_alone, .. } = self;
         if let Err(why) = self.shards().await {
             self.tell(&why);
-            return (!is_alone).then_some(JobResumePoint { job: job.id, share, last: self.last, gone: self.gone });
+            return (!is_alone).then_some(JobResumePoint {
+                job: job.id,
+                share,
+                last: self.last,
+                gone: self.gone,
+            });
         }
         if is_alone {
             end(context, job, self.gone);

@@ -13,7 +13,7 @@ use eggs_proto::{InodeId, Time};
 
 use super::DIRECTORIES;
 use super::pace::{effort, rest};
-use super::round::{PlacesCache, EnforcedHistoryLimit, PLACES_TOGETHER, CollectionRound};
+use super::round::{CollectionRound, EnforcedHistoryLimit, PLACES_TOGETHER, PlacesCache};
 use crate::context::JanitorContext;
 
 /// Maximum number of directories in one count (JA-5). The history of further directories is neither counted
@@ -30,7 +30,10 @@ pub(crate) async fn enforce(context: &JanitorContext, top: InodeId, bytes: u64) 
     let due = due.map(|(directory, _)| directory).collect::<Vec<_>>();
     let mut gone = Sum::default();
     for directories in due.chunks(DIRECTORIES as usize) {
-        let Some(mut round) = CollectionRound::begin(context, context.maintenance_share(), None).await? else { break };
+        let Some(mut round) = CollectionRound::begin(context, context.maintenance_share(), None).await?
+        else {
+            break;
+        };
         round.limit = Some(EnforcedHistoryLimit { cut: RetentionCutoff { top, until }, bytes });
         round.look_at(directories.to_vec(), &mut gone).await?;
         if round.is_stopped() {
@@ -116,7 +119,11 @@ impl HistoryLimitCount {
 }
 
 /// Returns the subdirectories that have history, and the anchors of the directory's hard links.
-async fn below(context: &JanitorContext, census: &Census, directory: InodeId) -> Result<Vec<InodeId>, ClientError> {
+async fn below(
+    context: &JanitorContext,
+    census: &Census,
+    directory: InodeId,
+) -> Result<Vec<InodeId>, ClientError> {
     if directory.is_anchor() {
         return Ok(Vec::new());
     }

@@ -11,7 +11,7 @@ use eggs_janitor_core::descent::Left;
 use eggs_janitor_core::effort::Effort;
 use eggs_janitor_core::needs::{DeadName, SpareReason, Version, older_name};
 use eggs_janitor_core::places::{Places, Rule};
-use eggs_janitor_core::settled::{LARGE_ENTRIES, DirectoryChangeStamp};
+use eggs_janitor_core::settled::{DirectoryChangeStamp, LARGE_ENTRIES};
 use eggs_proto::policy::DEFAULT_INLINE_BYTES;
 use eggs_proto::{InodeId, Time, pb};
 use futures_util::future::{FutureExt, join, join_all};
@@ -19,7 +19,7 @@ use futures_util::stream::{self, StreamExt};
 use pb::JanitorTaskKind::JanitorTaskCollect as Collect;
 
 use super::pace::{effort, rest};
-use super::round::{DECIDED_FOR, CollectionRound};
+use super::round::{CollectionRound, DECIDED_FOR};
 
 /// The outcome for an entry that is due.
 enum DueEntryOutcome {
@@ -415,7 +415,11 @@ fn goes((entry, verdict): (pb::Entry, Verdict)) -> Option<pb::Entry> {
 /// place.
 fn local_fate(entry: &pb::Entry, index: u32, reply: &pb::CollectReply) -> DueEntryOutcome {
     if reply.left.binary_search(&index).is_ok() {
-        if entry.owned && InodeId(entry.target).is_directory() { DueEntryOutcome::Filled } else { DueEntryOutcome::Postponed }
+        if entry.owned && InodeId(entry.target).is_directory() {
+            DueEntryOutcome::Filled
+        } else {
+            DueEntryOutcome::Postponed
+        }
     } else if reply.absent.binary_search(&index).is_ok() {
         DueEntryOutcome::Absent
     } else {

@@ -19,7 +19,7 @@ use eggs_s3_core::key::UPLOADS;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::{ExpiryRound, expiry_of};
-use crate::aging::{AgingScanResult, AgingScan, WHOLE_INTERVALS, is_gone};
+use crate::aging::{AgingScan, AgingScanResult, WHOLE_INTERVALS, is_gone};
 use crate::context::PAGE;
 
 /// Maximum age of a listing from which files are deleted. An unlink does not notice that its file was

@@ -387,8 +387,12 @@ mod tests {
             (1..).map(BlockServiceId).zip([0, STALE, STALE | DECOMMISSIONED].map(disk)).collect();
         let report = |service| pb::BadBlock { block_service: service, block: 7, file: 9, kind: 1 };
         let mut forget = Vec::new();
-        let files =
-            reports_to_check(&disks, &[BlockServiceId(3)].into(), [1, 2, 3, 4].map(report).to_vec(), &mut forget);
+        let files = reports_to_check(
+            &disks,
+            &[BlockServiceId(3)].into(),
+            [1, 2, 3, 4].map(report).to_vec(),
+            &mut forget,
+        );
         assert_eq!(files, BTreeMap::from([(InodeId(9), vec![report(1)])]));
         assert_eq!(forget, [report(3)]);
     }

@@ -147,7 +147,11 @@ pub(crate) async fn relieve(
 
 /// Moves blocks of the span to failure domains that have fewer of them, one after the other, until no move
 /// helps (JA-8). Also returns the span as it is then.
-pub(crate) async fn spread(context: &JanitorContext, key: SpanKey, bad: &BadBlockSet) -> Result<(SpanRepairResult, Span), ClientError> {
+pub(crate) async fn spread(
+    context: &JanitorContext,
+    key: SpanKey,
+    bad: &BadBlockSet,
+) -> Result<(SpanRepairResult, Span), ClientError> {
     let mut all = SpanRepairResult::default();
     let mut last = Span::default();
     for _ in 0..=BLOCKS_PER_SPAN_MAX {
@@ -155,8 +159,11 @@ pub(crate) async fn spread(context: &JanitorContext, key: SpanKey, bad: &BadBloc
         let wanted = |span: &Span| {
             last.clone_from(span);
             let step = step(span, &disks, bad);
-            step.map(|step| BlockReplacementPlan { need: step.need, only: step.to.iter().map(|id| id.0).collect() })
-                .unwrap_or_default()
+            step.map(|step| BlockReplacementPlan {
+                need: step.need,
+                only: step.to.iter().map(|id| id.0).collect(),
+            })
+            .unwrap_or_default()
         };
         let fixed = replace(context, key, wanted).await?;
         if fixed.replaced.is_empty() {
@@ -247,7 +254,11 @@ async fn replace(
                 // If some blocks had no space, loop to try them again. If there is still no space, that error
                 // is the result for the span.
                 if all {
-                    return Ok(SpanRepairResult { replaced, block_bytes: need.block_bytes, lost: cannot_be_read });
+                    return Ok(SpanRepairResult {
+                        replaced,
+                        block_bytes: need.block_bytes,
+                        lost: cannot_be_read,
+                    });
                 }
             }
             Err(failed) => {
@@ -257,7 +268,8 @@ async fn replace(
                     BlockReplacementFailure::Relieved => {
                         return Err(ClientError::Invalid("other janitors take over".to_owned()));
                     }
-                    BlockReplacementFailure::Span(_) if attempt < TRIES && has_changed(context, key, &span).await => {}
+                    BlockReplacementFailure::Span(_)
+                        if attempt < TRIES && has_changed(context, key, &span).await => {}
                     BlockReplacementFailure::Block(service, why) if attempt < TRIES => {
                         tracing::warn!(file = %key.file, block_service = %BlockServiceId(service), why, "copy not written; placing it elsewhere");
                         avoid.insert(service);
@@ -267,7 +279,9 @@ async fn replace(
                         let what = format!("{}: {why}", BlockServiceId(service));
                         return Err(ClientError::WriteFailed { path: format!("inode {}", key.file), what });
                     }
-                    BlockReplacementFailure::Span(error) if !cannot_be_read && is_unreadable(&error, lost) => {
+                    BlockReplacementFailure::Span(error)
+                        if !cannot_be_read && is_unreadable(&error, lost) =>
+                    {
                         cannot_be_read = true;
                     }
                     BlockReplacementFailure::Span(error) => return Err(error),

@@ -59,7 +59,9 @@ impl DiskRepairTally {
                 self.bytes_stuck += bytes;
                 (self.failed, self.trouble) = (self.failed + 1, trouble.clone());
             }
-            UnrepairedReason::Failed(trouble) => (self.failed, self.trouble) = (self.failed + 1, trouble.clone()),
+            UnrepairedReason::Failed(trouble) => {
+                (self.failed, self.trouble) = (self.failed + 1, trouble.clone())
+            }
         }
     }
 

@@ -9,7 +9,7 @@ use eggs_proto::{InodeId, pb};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 
 use super::{FILES_IN_FLIGHT, TieringRound};
-use crate::aging::{AgingScanResult, AgingScan, is_gone};
+use crate::aging::{AgingScan, AgingScanResult, is_gone};
 use crate::context::PAGE;
 
 impl TieringRound<'_> {

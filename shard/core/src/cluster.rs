@@ -102,7 +102,8 @@ impl Cluster {
             let domain = *domains.entry(&info.failure_domain).or_insert(next);
             let gone = info.flags & (flags::DECOMMISSIONED | flags::LOST) != 0;
             let is_bucket = flags::is_bucket(info.flags);
-            if cluster.services.insert(info.id, BlockServiceEntry { key, domain, gone, is_bucket }).is_some() {
+            if cluster.services.insert(info.id, BlockServiceEntry { key, domain, gone, is_bucket }).is_some()
+            {
                 continue;
             }
             if key.is_some() && flags::writable(info.flags) && !info.read_only {

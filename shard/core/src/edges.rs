@@ -106,7 +106,12 @@ impl ApplyContext<'_, '_> {
     }
 
     /// Writes a new living edge. For a new file, `row` already carries the file's `size`.
-    fn put_living_edge(&mut self, directory: InodeId, name: &[u8], mut row: pb::EdgeRow) -> Result<(), TableError> {
+    fn put_living_edge(
+        &mut self,
+        directory: InodeId,
+        name: &[u8],
+        mut row: pb::EdgeRow,
+    ) -> Result<(), TableError> {
         if InodeId(row.target).is_link() {
             self.mark_link(InodeId(row.target), true, Time(row.created_at))?;
         } else if row.came_from.is_some() {
@@ -350,7 +355,14 @@ pub(crate) fn resolve(
     let edge: pb::DeadEdgeRow = schema::decode(value)?;
     let target = InodeId(edge.target);
     let created_at = edge.created_at;
-    let seen =
-        VisibleEdge { target, created_at, died_at, locked_by: 0, is_hidden: false, version: None, key_state: None };
+    let seen = VisibleEdge {
+        target,
+        created_at,
+        died_at,
+        locked_by: 0,
+        is_hidden: false,
+        version: None,
+        key_state: None,
+    };
     Ok(if created_at <= at.0 { Lookup::Edge(seen) } else { missing(edge.thinned) })
 }

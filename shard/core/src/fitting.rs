@@ -5,7 +5,7 @@ use eggs_proto::limits::{CLASS_CLOUD, PARITY_BLOCKS_MAX};
 use eggs_proto::policy::DEFAULT_SPAN_BYTES;
 use eggs_proto::text::count;
 use eggs_proto::{ServiceError, ShardError, pb};
-use eggs_rules::hardware::{DiskPool, FaultTolerance, FitRequest, Fitted, SLOW_SHARE, LayoutShortage};
+use eggs_rules::hardware::{DiskPool, FaultTolerance, FitRequest, Fitted, LayoutShortage, SLOW_SHARE};
 
 use crate::cluster::Cluster;
 use crate::placement::{self, PlacementRequest};

@@ -20,7 +20,7 @@ use eggs_proto::{BlockServiceId, InodeId, pb};
 
 use crate::cluster::Cluster;
 use crate::context::{ApplyContext, read_meta};
-use crate::horizon::{NO_SERVICE, GarbageWait, is_deferred};
+use crate::horizon::{GarbageWait, NO_SERVICE, is_deferred};
 use crate::read::page_limit;
 use crate::schema::{self, Key, ShardTable};
 use crate::{block_index, eden, loans};

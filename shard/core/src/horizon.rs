@@ -31,7 +31,11 @@ impl GarbageWait {
     /// Determines which blocks of `row` must wait. A file that expired below level 4 has no expiry time.
     /// Backups start when the cluster reaches that level, which a shard reaches later, so such a file waits
     /// for a backup that includes the shard's level change.
-    pub fn of(row: &pb::EdenRow, meta: &pb::ShardMetaRow, horizon: Option<pb::GarbageHorizon>) -> GarbageWait {
+    pub fn of(
+        row: &pb::EdenRow,
+        meta: &pb::ShardMetaRow,
+        horizon: Option<pb::GarbageHorizon>,
+    ) -> GarbageWait {
         let expired_by =
             if meta.level < LEVEL_NEEDS { u64::MAX } else { row.expired_at.max(meta.expiries_since) };
         match horizon {

@@ -360,7 +360,9 @@ fn take_tiers(op: &mut Op) -> LevelAddition {
 fn take_totals(op: &mut Op) -> LevelAddition {
     match op {
         Op::SetQuota(_) => LevelAddition::All("quotas"),
-        Op::CountIn(_) | Op::CountEntries(_) | Op::TellTotals(_) | Op::Told(_) => LevelAddition::All("totals"),
+        Op::CountIn(_) | Op::CountEntries(_) | Op::TellTotals(_) | Op::Told(_) => {
+            LevelAddition::All("totals")
+        }
         _ => LevelAddition::Parts(None),
     }
 }
@@ -370,7 +372,9 @@ fn take_areas(op: &mut Op) -> LevelAddition {
     match op {
         Op::MarkArea(_) => return LevelAddition::All("areas"),
         Op::LinkEden(op) => {
-            return LevelAddition::Parts((!take(&mut op.xattrs).is_empty()).then_some("late extended attributes"));
+            return LevelAddition::Parts(
+                (!take(&mut op.xattrs).is_empty()).then_some("late extended attributes"),
+            );
         }
         Op::LocalMkdir(pb::LocalMkdir { more: Some(more), .. })
         | Op::CreateDirectory(pb::CreateDirectory { more: Some(more), .. }) => more.scratch = false,

@@ -267,7 +267,8 @@ impl ApplyContext<'_, '_> {
             let key = schema::dead_key(InodeId(before.directory), &before.name, Time(edge.created_at));
             if let Some(older) = schema::get::<pb::DeadEdgeRow, _>(&*self.tx, &key)? {
                 self.put(schema::file_key(version), &pb::FileRow { anchor: 0, ..row })?;
-                let size = self.count_entry(OwningEntry::dead(InodeId(before.directory), &before.name, &older))?;
+                let size =
+                    self.count_entry(OwningEntry::dead(InodeId(before.directory), &before.name, &older))?;
                 self.put(key, &pb::DeadEdgeRow { owned: true, went_to: None, size, ..older })?;
                 return Ok(true);
             }

@@ -73,7 +73,8 @@ pub(crate) fn list(shard: ShardId, view: &dyn Table, op: &pb::List) -> Result<pb
     }
     let limit = page_limit(op.limit);
     let index = name_index::of(&row);
-    let mut page = ListPageBuilder { shard, view, op, name: None, limit, bytes: 0, reply: Default::default() };
+    let mut page =
+        ListPageBuilder { shard, view, op, name: None, limit, bytes: 0, reply: Default::default() };
     if let Some(wanted) = op.changes.as_ref().filter(|_| op.dead) {
         if let Some(index) = index {
             page.reply.changed = name_index::read::changed(view, directory, index, wanted, limit)?;

@@ -139,7 +139,11 @@ pub(crate) fn states(
     Ok(reply)
 }
 
-pub(crate) fn list(shard: ShardId, view: &dyn Table, op: &pb::ListLoans) -> Result<pb::ListLoansReply, OpError> {
+pub(crate) fn list(
+    shard: ShardId,
+    view: &dyn Table,
+    op: &pb::ListLoans,
+) -> Result<pb::ListLoansReply, OpError> {
     let lender = local(shard, op.lender)?;
     let limit = page_limit(op.limit);
     let nameless = file_row(view, lender)?.nameless;

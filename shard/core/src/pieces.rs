@@ -216,7 +216,11 @@ pub(crate) fn unsupported_by_client(file: InodeId) -> pb::Error {
     pb::Error { message, ..ShardError::Malformed.bare() }
 }
 
-pub(crate) fn get(shard: ShardId, view: &dyn Table, op: &pb::GetPieces) -> Result<pb::GetPiecesReply, OpError> {
+pub(crate) fn get(
+    shard: ShardId,
+    view: &dyn Table,
+    op: &pb::GetPieces,
+) -> Result<pb::GetPiecesReply, OpError> {
     let file = local(shard, op.file)?;
     let composition = file_row(view, file)?.composition;
     Ok(pb::GetPiecesReply { composition, ..page(view, file, op.offset, page_limit(op.limit))? })

@@ -238,13 +238,19 @@ impl DomainCandidates {
     }
 }
 
-fn pick(domains: &mut [DomainCandidates], wanted: &PlacementRequest<'_>, entropy: &mut dyn FnMut() -> u64) -> Option<u64> {
+fn pick(
+    domains: &mut [DomainCandidates],
+    wanted: &PlacementRequest<'_>,
+    entropy: &mut dyn FnMut() -> u64,
+) -> Option<u64> {
     let ranks =
         domains.iter().flat_map(|domain| domain.candidates.iter().map(|service| domain.rank(service)));
     let best = ranks.min()?;
-    let weight =
-        |domain: &DomainCandidates, service: &WeightedCandidate| if domain.rank(service) == best { service.weight } else { 0 };
-    let domain_weight = |domain: &DomainCandidates| domain.candidates.iter().map(|service| weight(domain, service)).sum();
+    let weight = |domain: &DomainCandidates, service: &WeightedCandidate| {
+        if domain.rank(service) == best { service.weight } else { 0 }
+    };
+    let domain_weight =
+        |domain: &DomainCandidates| domain.candidates.iter().map(|service| weight(domain, service)).sum();
     let domain = weighted(domains.iter().map(domain_weight), entropy())?;
     let domain = &mut domains[domain];
     let service = weighted(domain.candidates.iter().map(|service| weight(domain, service)), entropy())?;

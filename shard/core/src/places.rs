@@ -13,7 +13,11 @@ use crate::shapes::ALL;
 /// Maximum number of directories that one page of [`list_policies`] examines. This takes a few milliseconds.
 const LOOKED_AT_MAX: usize = 1 << 13;
 
-pub(crate) fn get(shard: ShardId, view: &dyn Table, op: &pb::GetPlaces) -> Result<pb::GetPlacesReply, OpError> {
+pub(crate) fn get(
+    shard: ShardId,
+    view: &dyn Table,
+    op: &pb::GetPlaces,
+) -> Result<pb::GetPlacesReply, OpError> {
     if op.directories.len() > PAGE_ENTRIES_MAX as usize {
         return Err(ShardError::Malformed.with(format_args!("{} directories", op.directories.len())).into());
     }
@@ -43,7 +47,10 @@ impl ApplyContext<'_, '_> {
 
 /// Lists the directories that have policies of their own, or those that have dead entries. The janitor
 /// requests the former every day, so they are indexed.
-pub(crate) fn list_policies(view: &dyn Table, op: &pb::ListPolicies) -> Result<pb::ListPoliciesReply, OpError> {
+pub(crate) fn list_policies(
+    view: &dyn Table,
+    op: &pb::ListPolicies,
+) -> Result<pb::ListPoliciesReply, OpError> {
     let mut reply = pb::ListPoliciesReply::default();
     let mut looked_at = 0;
     let is_indexed = !op.with_dead && read_meta(view)?.counted_until == Some(ALL);

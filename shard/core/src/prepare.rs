@@ -14,7 +14,7 @@ use eggs_rules::hardware::{DiskPool, FitRequest};
 
 use crate::cluster::Cluster;
 use crate::context::{OpError, local, read_meta};
-use crate::eden::{truncate_note, of_writer};
+use crate::eden::{of_writer, truncate_note};
 use crate::leases::LOCK_OPS_MAX;
 use crate::ops::place_replacements::{BlocksToReplace, blocks_to_replace};
 use crate::ops::replace_blocks::{check_indexes, pending_blocks};
@@ -253,7 +253,11 @@ impl Preparation<'_> {
             let request = fitting::request(new.size, new.crc, storage_class, limits)?;
             let mut request = FitRequest { avoid: &avoid, keeps_reserve: spills, ..request };
             // The avoided disks failed for an earlier span, and may have recovered since.
-            if attempt == SpanAttempt::First && !avoid.is_empty() && !spills && hardware.fit(&request).is_err() {
+            if attempt == SpanAttempt::First
+                && !avoid.is_empty()
+                && !spills
+                && hardware.fit(&request).is_err()
+            {
                 request.avoid = &[];
             }
             match fitting::fit(self.cluster, &request) {
@@ -284,7 +288,8 @@ impl Preparation<'_> {
         let mut placement = placement::choose(self.cluster, wanted, self.entropy);
         if placement.is_none() && wanted.is_object() {
             // A bucket that has failed is tried again, perhaps through another host.
-            placement = placement::choose(self.cluster, &PlacementRequest { avoid: &[], ..*wanted }, self.entropy);
+            placement =
+                placement::choose(self.cluster, &PlacementRequest { avoid: &[], ..*wanted }, self.entropy);
         }
         let placement = placement.ok_or_else(|| {
             ShardError::NoBlockServices.with(placement::shortage(self.cluster, wanted, layout))
@@ -294,7 +299,11 @@ impl Preparation<'_> {
         Ok(())
     }
 
-    fn replace_blocks(&mut self, op: &mut pb::ReplaceBlocks, chosen: &mut pb::ChosenOp) -> Result<(), OpError> {
+    fn replace_blocks(
+        &mut self,
+        op: &mut pb::ReplaceBlocks,
+        chosen: &mut pb::ChosenOp,
+    ) -> Result<(), OpError> {
         let mut row = self.eden(op.file, op.cookie)?;
         let storage_class = row.pending.as_ref().map_or(0, |span| span.storage_class);
         let blocks = pending_blocks(&mut row)?;
@@ -335,7 +344,11 @@ impl Preparation<'_> {
             // An optional move must not put a block in a domain with more of the span's blocks than it had
             // before.
             per_domain: if only.is_empty() { usize::MAX } else { self.least_shared(&meant) },
-            ..PlacementRequest::new(class, meant.indexes.len(), span::block_size(blocks.stripes, blocks.cell_size))
+            ..PlacementRequest::new(
+                class,
+                meant.indexes.len(),
+                span::block_size(blocks.stripes, blocks.cell_size),
+            )
         };
         // A damaged block may be rewritten to the disk that it is on, if there is no alternative.
         let anywhere = PlacementRequest { avoid: &avoid, ..apart };

@@ -13,7 +13,7 @@ use eggs_proto::pb::write_op::Op;
 use eggs_proto::{InodeId, ServiceError, ShardError, ShardId, Time, pb};
 
 use self::growth::GrowthCalculator;
-pub use self::spender::{Charge, Purse, Spender, QuotaVerdict};
+pub use self::spender::{Charge, Purse, QuotaVerdict, Spender};
 use crate::context::{ApplyContext, OpError};
 use crate::schema::{self, ShardTable};
 

@@ -44,7 +44,8 @@ pub fn within<'a, T: Table + ?Sized + 'a>(
 ) -> Option<Result<Reply, TableError>> {
     let view = views(shard)?;
     let Some(reach) = reach else { return Some(read()) };
-    let sight = ReadAccessFilter { rights: Rights { reach, role: Role::Reader }, views: &views, view: &ByRef(view) };
+    let sight =
+        ReadAccessFilter { rights: Rights { reach, role: Role::Reader }, views: &views, view: &ByRef(view) };
     Some(match sight.answer(shard, op, read) {
         Ok(reply) => Ok(reply),
         Err(OpError::Refused(error)) => Ok(Reply::Error(error)),

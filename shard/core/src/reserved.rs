@@ -19,7 +19,10 @@ use crate::{fitting, schema, span, xattrs};
 
 /// Returns the placement request for a reservation. Placements are never reserved in a bucket, because
 /// finding different bytes under an object's id stops the bucket (BL-13).
-pub(crate) fn wanted(op: &pb::StartEden, layout: pb::ReservedLayout) -> Result<PlacementRequest<'static>, pb::Error> {
+pub(crate) fn wanted(
+    op: &pb::StartEden,
+    layout: pb::ReservedLayout,
+) -> Result<PlacementRequest<'static>, pb::Error> {
     let pb::ReservedLayout { storage_class, data, parity, .. } = layout;
     if *op != (pb::StartEden { directory: op.directory, reserve: Some(layout), ..Default::default() }) {
         return Err(ShardError::Malformed.with("reserved places with contents or attributes"));

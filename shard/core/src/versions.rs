@@ -120,7 +120,11 @@ impl ApplyContext<'_, '_> {
     }
 
     /// Loads a version that a writer has listed. It must not be locked by a transaction.
-    pub fn version<'a>(&self, directory: InodeId, entry: &'a pb::VersionEntry) -> Result<VersionEdgeRow<'a>, OpError> {
+    pub fn version<'a>(
+        &self,
+        directory: InodeId,
+        entry: &'a pb::VersionEntry,
+    ) -> Result<VersionEdgeRow<'a>, OpError> {
         let name = &entry.name[..];
         let changed = || OpError::from(ShardError::Changed.with(quoted(name)));
         if entry.died_at == 0 {
@@ -131,7 +135,9 @@ impl ApplyContext<'_, '_> {
         }
         let death = DeadEdgeRef { directory, name, died_at: Time(entry.died_at) };
         let row = match self.dead_edge(death, entry.target, TransactionId(0)) {
-            Err(OpError::Refused(error)) if error.code == ShardError::NotFound.code() => return Err(changed()),
+            Err(OpError::Refused(error)) if error.code == ShardError::NotFound.code() => {
+                return Err(changed());
+            }
             found => found?,
         };
         let is_dropped = row.version.is_some_and(|state| state.is_dropped);

@@ -8,7 +8,7 @@ use eggs_proto::limits::BATCH_OPS_MAX;
 use eggs_proto::{InodeId, ServiceError as _, ShardError, ShardId, Time, pb};
 use eggs_shard_core::object_lock::{self, RefusedRenames};
 
-use super::{ShardHandler, Reach};
+use super::{Reach, ShardHandler};
 
 impl ShardHandler {
     /// Returns the directories in which the request must not lock files, each with its error.

@@ -12,7 +12,7 @@ use eggs_proto::{Message as _, ServiceError as _, SessionId, ShardError, ShardId
 use eggs_shard_core::read_mode::{Next, Present};
 use eggs_shard_core::{Cluster, leases, read_access, totals};
 
-use super::{AnswerWithDelegations, ShardHandler, Reach, internal};
+use super::{AnswerWithDelegations, Reach, ShardHandler, internal};
 
 /// Maximum number of attempts for one historical read. One attempt may wait for the instant, one may wait for
 /// the shard to start, and one may settle shards. The next one succeeds, unless the local replica is removed.

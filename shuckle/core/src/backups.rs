@@ -12,4 +12,4 @@ pub(crate) mod settings;
 mod summary;
 
 pub use rows::read_rows;
-pub use summary::{BackupSummary, Drill, BackupLocationStatus};
+pub use summary::{BackupLocationStatus, BackupSummary, Drill};

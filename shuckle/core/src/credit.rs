@@ -200,7 +200,9 @@ impl QuotaKeeper {
             match self.account(wanted).judge(wanted, since, now) {
                 CreditDecision::Fits => {}
                 CreditDecision::Wait => must_wait = true,
-                CreditDecision::Full(full) => return Some(pb::Credits { full: Some(full), ..Default::default() }),
+                CreditDecision::Full(full) => {
+                    return Some(pb::Credits { full: Some(full), ..Default::default() });
+                }
             }
         }
         if must_wait {
@@ -253,7 +255,8 @@ impl QuotaKeeper {
         account.counting = None;
         account.is_due = false;
         let Some((quota, used)) = found else { return };
-        account.count = Some(TreeUsageCount { began, quota: pb::Quota { directory: directory.0, ..quota }, used });
+        account.count =
+            Some(TreeUsageCount { began, quota: pb::Quota { directory: directory.0, ..quota }, used });
         account.outdated_since = None;
         account.bookings.retain(|&until, _| until > began);
         account.holders.retain(|_, until| *until > began);

@@ -56,8 +56,13 @@ pub(crate) struct StoreConnectivity {
 }
 
 impl StoreConnectivity {
-    pub(crate) fn of(op: &pb::RegisterStore, before: Option<&StoreConnectivity>, now: Time) -> StoreConnectivity {
-        let run = |id| HeartbeatStreak::until(before.and_then(|before| before.unheard.get(&id).copied()), now);
+    pub(crate) fn of(
+        op: &pb::RegisterStore,
+        before: Option<&StoreConnectivity>,
+        now: Time,
+    ) -> StoreConnectivity {
+        let run =
+            |id| HeartbeatStreak::until(before.and_then(|before| before.unheard.get(&id).copied()), now);
         StoreConnectivity {
             alive: HeartbeatStreak::until(before.map(|before| before.alive), now),
             unheard: op.unheard.iter().map(|&id| (StoreId(id), run(StoreId(id)))).collect(),
@@ -113,8 +118,9 @@ impl Health {
         }
         if let Some(leader) = self.leader(GroupId::SHUCKLE, now).and_then(|lead| self.heard(lead.store, now))
         {
-            let lasts =
-                |run: &HeartbeatStreak| Self::fresh(run.last, now) && run.lasts_beside(leader.hearing.alive, time);
+            let lasts = |run: &HeartbeatStreak| {
+                Self::fresh(run.last, now) && run.lasts_beside(leader.hearing.alive, time)
+            };
             let detours = self.detours.0.values().filter(|(_, run)| lasts(run));
             cuts.extend(detours.map(|(host, _)| (&**host, &*leader.host)));
         }

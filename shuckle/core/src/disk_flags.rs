@@ -12,7 +12,12 @@ use crate::{backups, disk_scrubs, schema, targets, validate};
 
 impl Health {
     /// Checks the conditions for a flag change that are known only from heartbeats.
-    pub(crate) fn set_flags(&self, view: &dyn Table, op: &pb::SetFlags, now: Time) -> Result<Step, RequestAbort> {
+    pub(crate) fn set_flags(
+        &self,
+        view: &dyn Table,
+        op: &pb::SetFlags,
+        now: Time,
+    ) -> Result<Step, RequestAbort> {
         validate::set_flags(op)?;
         rows(view, op)?;
         let map = self.map(view, now, false)?;
@@ -67,7 +72,10 @@ fn change_for_admin(row: &mut pb::BlockServiceRow, op: &pb::SetFlags, time: Time
     row.flags = flags::changed(row.flags, op.set, op.clear);
 }
 
-fn rows(view: &dyn Table, op: &pb::SetFlags) -> Result<Vec<(BlockServiceId, pb::BlockServiceRow)>, RequestAbort> {
+fn rows(
+    view: &dyn Table,
+    op: &pb::SetFlags,
+) -> Result<Vec<(BlockServiceId, pb::BlockServiceRow)>, RequestAbort> {
     let row =
         |id| Ok((id, schema::block_service(view, id)?.ok_or_else(|| RegistryError::NotFound.with(id))?));
     op.block_services.iter().copied().map(BlockServiceId).map(row).collect()

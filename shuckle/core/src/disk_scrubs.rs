@@ -64,7 +64,10 @@ pub(crate) fn note(
     events::happened(tx, time, kind, &row.host, format!("disk {}:{} {what}", row.host, row.path))
 }
 
-fn rows(view: &dyn Table, op: &pb::ScrubDisks) -> Result<Vec<(BlockServiceId, pb::BlockServiceRow)>, RequestAbort> {
+fn rows(
+    view: &dyn Table,
+    op: &pb::ScrubDisks,
+) -> Result<Vec<(BlockServiceId, pb::BlockServiceRow)>, RequestAbort> {
     level::reached(view, LEVEL_TARGETS, "scrubbing a single disk is")?;
     validate::disk_count(&op.block_services)?;
     let mut rows = Vec::new();

@@ -131,7 +131,12 @@ pub(crate) fn follow_restart(tx: &mut Tx<'_>, op: &pb::PutBlockServices) -> Resu
 }
 
 impl Health {
-    pub(crate) fn set_losses(&self, view: &dyn Table, op: pb::SetLosses, now: Time) -> Result<Step, RequestAbort> {
+    pub(crate) fn set_losses(
+        &self,
+        view: &dyn Table,
+        op: pb::SetLosses,
+        now: Time,
+    ) -> Result<Step, RequestAbort> {
         check_losses(view, op)?;
         let effect = LossesEffect::of(&self.map(view, now, false)?, op.losses);
         if effect.fills_cluster() {

@@ -72,7 +72,12 @@ fn reported(known: pb::Export, report: pb::Export, level: u32) -> pb::Export {
 
 /// Returns the row for a new export. A copy of a cluster takes over an export by adding it again, which keeps
 /// the id that the exported objects carry.
-fn added(view: &dyn Table, all: &[pb::Export], new: pb::Export, now: Time) -> Result<pb::Export, RequestAbort> {
+fn added(
+    view: &dyn Table,
+    all: &[pb::Export],
+    new: pb::Export,
+    now: Time,
+) -> Result<pb::Export, RequestAbort> {
     let pb::Export { directory, path, bucket, .. } = new;
     let same = all.iter().find(|known| known.directory == directory && known.bucket == bucket);
     // No row has an outcome below `LEVEL_NEEDS`.

@@ -25,7 +25,7 @@ use crate::away::Outlooks;
 use crate::backups::{self, reports};
 use crate::buckets::{self, BucketHosts};
 use crate::caches::Caches;
-use crate::claims::{PendingClaims, CurrentHolder};
+use crate::claims::{CurrentHolder, PendingClaims};
 use crate::cuts::ForwardedHeartbeats;
 use crate::forgetting::is_forgotten;
 use crate::history::{HistoryRecorder, audit, events};
@@ -484,7 +484,12 @@ impl Health {
         Err(self.claims.refuse((id.0, op.boot), &taken, now))
     }
 
-    fn report_blocks(&mut self, view: &dyn Table, op: &pb::ReportBlocks, now: Time) -> Result<Step, RequestAbort> {
+    fn report_blocks(
+        &mut self,
+        view: &dyn Table,
+        op: &pb::ReportBlocks,
+        now: Time,
+    ) -> Result<Step, RequestAbort> {
         validate::reported_blocks(op)?;
         let mut known = BTreeSet::new();
         for block in &op.blocks {

@@ -49,7 +49,11 @@ impl Health {
     }
 
     /// Forgets repaired blocks, and lists the reported ones by block service and block.
-    pub(crate) fn list_bad_blocks(&mut self, view: &dyn Table, op: &pb::ListBadBlocks) -> Result<Step, RequestAbort> {
+    pub(crate) fn list_bad_blocks(
+        &mut self,
+        view: &dyn Table,
+        op: &pb::ListBadBlocks,
+    ) -> Result<Step, RequestAbort> {
         if op.forget.len().max(op.lost.len()) > validate::REPORT_BLOCKS_MAX {
             return Err(RegistryError::Malformed.with("too many blocks to forget at once").into());
         }

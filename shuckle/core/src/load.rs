@@ -33,7 +33,11 @@ impl ShardRequestRate {
             return self;
         }
         let rate = led.requests.saturating_sub(self.requests) / passed.as_secs();
-        ShardRequestRate { rates: [self.rates[1], rate], directory: led.busiest_directory, ..ShardRequestRate::new(led, now) }
+        ShardRequestRate {
+            rates: [self.rates[1], rate],
+            directory: led.busiest_directory,
+            ..ShardRequestRate::new(led, now)
+        }
     }
 
     pub(crate) fn per_second(&self) -> u64 {

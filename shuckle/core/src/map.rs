@@ -9,7 +9,7 @@ use eggs_proto::{BlockServiceId, GroupId, StoreId, Time, flags, pb};
 use eggs_rules::hardware::Hardware;
 
 use crate::access::{access_counts, access_of};
-use crate::health::{Health, BadBlockReports};
+use crate::health::{BadBlockReports, Health};
 use crate::machine::same_set;
 use crate::{doubts, drives, schema, usage};
 

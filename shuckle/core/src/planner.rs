@@ -55,7 +55,8 @@ pub fn plan<T: Table + ?Sized>(
     let mut puts = Vec::new();
     for kind in [StoreKind::StoreShuckle, StoreKind::StoreCrossdir, StoreKind::StoreShard] {
         let groups = groups_of(kind).take_while(|group| group.shard().is_none() || group.0 < health.shards);
-        let groups = groups.filter_map(|group| PlannedGroup::of(health, replicas, group, rows.get(&group), now));
+        let groups =
+            groups.filter_map(|group| PlannedGroup::of(health, replicas, group, rows.get(&group), now));
         let mut plan = PlacementPlan::new(groups.collect());
         for (id, row) in stores.iter().filter(|(_, row)| row.kind() == kind) {
             plan.stores.insert(*id, PlannedStore::of(health, *id, row, &stores, now));
@@ -443,8 +444,9 @@ impl PlacementPlan {
                 // Prefer groups that `from` does not lead, and high group numbers, because admins experiment
                 // with the low ones.
                 let found = self.groups.iter().enumerate().filter(|(_, group)| movable(group));
-                let surplus =
-                    |group: &PlannedGroup| self.surplus_peers(to, group.voters.iter().filter(|&&id| id != from));
+                let surplus = |group: &PlannedGroup| {
+                    self.surplus_peers(to, group.voters.iter().filter(|&&id| id != from))
+                };
                 let best = found.max_by_key(|(at, group)| {
                     (std::cmp::Reverse(surplus(group)), group.preferred != from, *at)
                 });

@@ -64,7 +64,9 @@ impl World {
         };
         world.host(0);
         let first = world.stores.iter().find(|store| store.kind == StoreShuckle).unwrap().id;
-        world.groups.insert(GroupId::SHUCKLE, SimulatedGroup { voters: vec![first], ..SimulatedGroup::default() });
+        world
+            .groups
+            .insert(GroupId::SHUCKLE, SimulatedGroup { voters: vec![first], ..SimulatedGroup::default() });
         world
     }
 
@@ -540,7 +542,9 @@ fn happen(world: &mut World, event: ScenarioEvent) {
         ScenarioEvent::Down(on) => {
             world.stores.iter_mut().filter(|store| store.host == on).for_each(|s| s.up = false);
         }
-        ScenarioEvent::Up(on) => world.stores.iter_mut().filter(|store| store.host == on).for_each(|s| s.up = true),
+        ScenarioEvent::Up(on) => {
+            world.stores.iter_mut().filter(|store| store.host == on).for_each(|s| s.up = true)
+        }
         ScenarioEvent::Drain(host, undo) => {
             world.ask(&Op::DrainHost(pb::DrainHost { host: format!("h{host}"), undo }));
         }

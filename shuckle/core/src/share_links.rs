@@ -82,7 +82,12 @@ fn validate(link: &pb::ShareLink) -> Result<(), pb::Error> {
 
 /// Adds a link. This also deletes the rows of links that have ended, so that an idle cluster logs nothing for
 /// them.
-pub(crate) fn add(tx: &mut Tx<'_>, time: Time, date: Date, link: pb::ShareLink) -> Result<Reply, RequestAbort> {
+pub(crate) fn add(
+    tx: &mut Tx<'_>,
+    time: Time,
+    date: Date,
+    link: pb::ShareLink,
+) -> Result<Reply, RequestAbort> {
     validate(&link)?;
     let latest = time.saturating_add(SHARE_LINK_LIFETIME_MAX + CLOCK_SLACK);
     if link.expires_at <= date.0 || link.expires_at > latest.0 {
@@ -184,7 +189,11 @@ pub fn open(
     opened.or_else(RequestAbort::reply)
 }
 
-fn link_and_pass(view: &dyn Table, op: &pb::OpenShareLink, now: Date) -> Result<(pb::ShareLink, Pass), RequestAbort> {
+fn link_and_pass(
+    view: &dyn Table,
+    op: &pb::OpenShareLink,
+    now: Date,
+) -> Result<(pb::ShareLink, Pass), RequestAbort> {
     let link = schema::share_link(view, id_of(&op.token_hash))?;
     let link = link.filter(|link| link.token_hash == op.token_hash && link.expires_at > now.0);
     let link = link.ok_or_else(missing)?;

@@ -171,7 +171,11 @@ fn merged(chosen: &pb::RegisterJanitor, sharing: &[&pb::RegisterJanitor]) -> Vec
             let kind = task.kind;
             let about = task.about;
             if is_divided(task) {
-                parts.entry((kind, about)).or_default().push(TaskShareReport { index, host: &report.host, task });
+                parts.entry((kind, about)).or_default().push(TaskShareReport {
+                    index,
+                    host: &report.host,
+                    task,
+                });
             } else if report.boot != chosen.boot
                 && matches!(task.kind(), JanitorTaskRepair | JanitorTaskSpread)
             {
@@ -230,7 +234,11 @@ fn add_upkeep(
     let mut parts: BTreeMap<(i32, u64), Vec<TaskShareReport<'_>>> = BTreeMap::new();
     for (index, report) in [chosen].into_iter().chain(others.iter().copied()).enumerate() {
         for task in report.tasks.iter().filter(|task| is_upkeep(task)) {
-            parts.entry((task.kind, task.about)).or_default().push(TaskShareReport { index, host: &report.host, task });
+            parts.entry((task.kind, task.about)).or_default().push(TaskShareReport {
+                index,
+                host: &report.host,
+                task,
+            });
         }
     }
     for ((kind, about), parts) in parts {

@@ -358,7 +358,9 @@ mod tests {
         let old = pass(&table, "ann", "one").unwrap();
         let op = |name: &str, role: pb::UserRole| pb::SetRole { name: name.to_owned(), role: role.into() };
         let demote = op("ann", pb::UserRole::Reader);
-        let Err(RequestAbort::Refused(refusal)) = request_role(&table, &demote) else { panic!("not refused") };
+        let Err(RequestAbort::Refused(refusal)) = request_role(&table, &demote) else {
+            panic!("not refused")
+        };
         assert_eq!(refusal.message, "changing a role is not possible until all hosts are upgraded");
         apply(&mut table, 4, Command::RaiseLevel(pb::RaiseLevel { level: LEVEL_PLACEHOLDERS }));
         assert!(request_role(&table, &demote).is_ok());
@@ -390,7 +392,9 @@ mod tests {
             secret_hash: secret_hash.clone(),
             ..Default::default()
         };
-        let Err(RequestAbort::Refused(refusal)) = request_renewal(&table, &op("ann")) else { panic!("not refused") };
+        let Err(RequestAbort::Refused(refusal)) = request_renewal(&table, &op("ann")) else {
+            panic!("not refused")
+        };
         assert_eq!(refusal.message, "renewing a login is not possible until all hosts are upgraded");
 
         let mut renew = |op| code(&apply(&mut table, 5, Command::RenewUser(op)));

@@ -160,7 +160,13 @@ impl Cluster {
         let took = began.elapsed();
         let first = up.address();
         let addrs = (0..replicas).map(|host| format!("{}:{}", first.ip(), first.port() + host)).collect();
-        Cluster { addrs, began: Some(began), own: Some(OwnedCluster { up, took }), daemons: Vec::new(), secret: None }
+        Cluster {
+            addrs,
+            began: Some(began),
+            own: Some(OwnedCluster { up, took }),
+            daemons: Vec::new(),
+            secret: None,
+        }
     }
 
     /// Returns the time from launching the program until it reported that it was ready.

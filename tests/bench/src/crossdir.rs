@@ -71,7 +71,8 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
         };
         for clients in CLIENTS {
             for rows in rows(name).into_iter().filter(|rows| setup.wants(&rows.0)) {
-                measure(setup, report, &load, rows, clients, (1, make), (u64::MAX, move_back_and_forth)).await?;
+                measure(setup, report, &load, rows, clients, (1, make), (u64::MAX, move_back_and_forth))
+                    .await?;
             }
         }
     }

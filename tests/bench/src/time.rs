@@ -143,8 +143,10 @@ async fn first_of_many(setup: &Setup, report: &mut Report, client: &Client) -> R
     for _ in 0..1000 {
         put(&versions, FILES_PER_CALL, &empty).await?;
     }
-    now_and_then(setup, report, MILLION_ROWS, "entries/s", first, |at| list(setup, &versions, at, FILES_PER_CALL))
-        .await?;
+    now_and_then(setup, report, MILLION_ROWS, "entries/s", first, |at| {
+        list(setup, &versions, at, FILES_PER_CALL)
+    })
+    .await?;
     now_and_then(setup, report, STAT_ROWS, "ops/s", first, |at| stats(setup, client, at)).await
 }
 
@@ -160,7 +162,10 @@ async fn above_million(setup: &Setup, report: &mut Report, client: &Client) -> R
     put(&directory, FILES_PER_CALL, &empty).await?;
     let then = now(client).await?;
     put(&directory, FILES_PER_CALL, &empty).await?;
-    now_and_then(setup, report, ABOVE_ROWS, "entries/s", then, |at| list(setup, &directory, at, FILES_PER_CALL)).await
+    now_and_then(setup, report, ABOVE_ROWS, "entries/s", then, |at| {
+        list(setup, &directory, at, FILES_PER_CALL)
+    })
+    .await
 }
 
 /// Measures a read of the current state and at `then`, and reports both rates and their ratio.

@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, ReadBuf};
 
-use crate::{Target, expect_ready, csi_authority};
+use crate::{Target, csi_authority, expect_ready};
 
 /// The input is one byte that sets the read size, followed by HTTP/2 frames. It is also interpreted as a
 /// description of the fields of one valid request.

@@ -2,7 +2,7 @@
 
 use std::time::SystemTime;
 
-use eggs_s3_core::form::{FIELDS_BYTES_MAX, FieldReader, PostForm, Policy, Success};
+use eggs_s3_core::form::{FIELDS_BYTES_MAX, FieldReader, Policy, PostForm, Success};
 use serde_json::Value;
 
 use crate::Target;

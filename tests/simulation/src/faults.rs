@@ -19,7 +19,7 @@ use rand::Rng;
 use rand::seq::IndexedRandom;
 
 use crate::WorkloadKind;
-use crate::kernel::{MILLISECOND, NodeId, SECOND, NetworkConditions};
+use crate::kernel::{MILLISECOND, NetworkConditions, NodeId, SECOND};
 use crate::violation::Violation;
 use crate::world::{FAIR, Node, World, with_store};
 

@@ -4,7 +4,7 @@ use eggs_consensus_core::GroupId;
 use eggs_proto::limits::LEVEL;
 use eggs_proto::{ShardId, StoreId, pb};
 
-use crate::kernel::{MILLISECOND, NodeId, SECOND, NetworkConditions};
+use crate::kernel::{MILLISECOND, NetworkConditions, NodeId, SECOND};
 use crate::violation::{Check, Violation};
 use crate::world::{Node, World, with_store};
 

@@ -298,7 +298,12 @@ impl<M: Machine + Clone + 'static> Store<M> {
     }
 
     /// Handles a batch of messages from another store.
-    pub fn receive(&mut self, kernel: &mut Kernel, me: &NodeContext, envelope: PeerEnvelope) -> Result<(), String> {
+    pub fn receive(
+        &mut self,
+        kernel: &mut Kernel,
+        me: &NodeContext,
+        envelope: PeerEnvelope,
+    ) -> Result<(), String> {
         if envelope.to_store != self.id {
             return Ok(());
         }
@@ -317,7 +322,12 @@ impl<M: Machine + Clone + 'static> Store<M> {
 
     /// Applies the cluster map as the shell does: updates addresses, founds new groups and sets the wanted
     /// members.
-    pub fn follow(&mut self, kernel: &mut Kernel, me: &NodeContext, map: &pb::ClusterMapReply) -> Result<(), String> {
+    pub fn follow(
+        &mut self,
+        kernel: &mut Kernel,
+        me: &NodeContext,
+        map: &pb::ClusterMapReply,
+    ) -> Result<(), String> {
         for store in &map.stores {
             if let Some(node) = node_at(&store.address) {
                 self.addresses.insert(StoreId(store.id), node);

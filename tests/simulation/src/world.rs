@@ -18,7 +18,7 @@ use crate::client::port::Port;
 use crate::client::workload::Common;
 use crate::faults::Fault;
 use crate::faults::disaster::Disasters;
-use crate::kernel::{Event, Kernel, MILLISECOND, NodeId, Rpc, SECOND, Timer, NetworkConditions};
+use crate::kernel::{Event, Kernel, MILLISECOND, NetworkConditions, NodeId, Rpc, SECOND, Timer};
 use crate::nodes::blocks::{BlockHost, Disk};
 use crate::nodes::coordinator::Coordinator;
 use crate::nodes::registry::Registry;

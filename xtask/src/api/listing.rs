@@ -86,7 +86,8 @@ pub fn of(offered: &[Value], exposed: &[Value]) -> Result<ApiListing> {
     };
     for krate in crates.clone() {
         let items = krate["index"].as_object().context("no index")?.values();
-        let defined = items.filter_map(|json| Some((definition(krate, &json["id"])?, RustdocItem { krate, json })));
+        let defined =
+            items.filter_map(|json| Some((definition(krate, &json["id"])?, RustdocItem { krate, json })));
         listing.defined.extend(defined);
     }
     let roots: Vec<RustdocItem<'_>> = crates.map(RustdocItem::root).collect();
@@ -207,7 +208,14 @@ impl<'a> ApiListingBuilder<'a> {
 
     /// Lists fields or variants. If callers can name all of them in a literal or a pattern, one line has all
     /// their names.
-    fn members(&mut self, path: &str, separator: &str, item: RustdocItem<'a>, ids: &'a Value, has_private: bool) {
+    fn members(
+        &mut self,
+        path: &str,
+        separator: &str,
+        item: RustdocItem<'a>,
+        ids: &'a Value,
+        has_private: bool,
+    ) {
         for member in item.children(ids) {
             self.describe(&format!("{path}{separator}{}", member.name()), member);
         }

@@ -91,7 +91,8 @@ impl Journal {
     pub fn record(&mut self, check: SoakCheck, has_passed: bool, seconds: f64) -> Result<()> {
         let elapsed_seconds = self.last_entry_at.elapsed().as_secs_f64();
         self.last_entry_at = Instant::now();
-        let entry = SoakJournalEntry { check, has_passed, commit: self.commit.clone(), seconds, elapsed_seconds };
+        let entry =
+            SoakJournalEntry { check, has_passed, commit: self.commit.clone(), seconds, elapsed_seconds };
         // The line break comes first, so that it ends a torn line.
         let line = format!("\n{}", serde_json::to_string(&entry)?);
         fs::create_dir_all(self.path.parent().context("the journal has no folder")?)?;

@@ -153,11 +153,14 @@ pub fn jobs(suite: &Suite, long: &LongTests, on_kernel: &str) -> Result<Vec<Soak
     let ignored = format!("{} & package(eggs-system-tests)", suite.ignored());
     jobs.push(tests(SoakStage::Ignored, &ignored, SIZE_OF_IGNORED)?);
     jobs.push(tests(SoakStage::Kernel, on_kernel, &[])?);
-    jobs.extend(
-        SEEDS.map(|(workload, seeds)| SoakJob { stage: SoakStage::Seeds, work: SoakWork::Seeds { workload, seeds } }),
-    );
+    jobs.extend(SEEDS.map(|(workload, seeds)| SoakJob {
+        stage: SoakStage::Seeds,
+        work: SoakWork::Seeds { workload, seeds },
+    }));
     jobs.push(SoakJob { stage: SoakStage::Fuzz, work: SoakWork::Fuzz });
     let releases = old::releases()?.into_iter();
-    jobs.extend(releases.map(|release| SoakJob { stage: SoakStage::Semver, work: SoakWork::Semver(release) }));
+    jobs.extend(
+        releases.map(|release| SoakJob { stage: SoakStage::Semver, work: SoakWork::Semver(release) }),
+    );
     Ok(jobs)
 }

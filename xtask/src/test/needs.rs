@@ -246,8 +246,11 @@ pub const OF_SUITE: &[Need] = &[
 ];
 
 /// The needs of ignored tests, which only the soak runs. `.ci/tools --soak` installs these tools.
-pub const OF_SOAK: &[Need] =
-    &[Need { description: "s3s-e2e", probe: "command -v s3s-e2e", tests: &["^foreign::s3::suites::s3s_e2e"] }];
+pub const OF_SOAK: &[Need] = &[Need {
+    description: "s3s-e2e",
+    probe: "command -v s3s-e2e",
+    tests: &["^foreign::s3::suites::s3s_e2e"],
+}];
 
 /// A need whose probe has failed.
 #[derive(Debug)]

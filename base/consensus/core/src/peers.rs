@@ -84,7 +84,10 @@ impl PeerTracker {
         self.peers.retain(|store, peer| peer.stranger || stores.contains(store));
         for &store in stores {
             // Give a new peer time to send a heartbeat before it counts as silent.
-            let peer = self.peers.entry(store).or_insert_with(|| PeerStoreState { heard_at: tick, ..PeerStoreState::default() });
+            let peer = self
+                .peers
+                .entry(store)
+                .or_insert_with(|| PeerStoreState { heard_at: tick, ..PeerStoreState::default() });
             peer.stranger = false;
         }
     }

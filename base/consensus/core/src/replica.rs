@@ -521,7 +521,9 @@ impl<M: Machine, L: LogStore> GroupReplica<M, L> {
         };
         let learners = self.applied.membership.learners.iter().filter(unresponsive_learners);
         self.unresponsive_learners = learners
-            .map(|&store| (store, self.unresponsive_learners.get(&store).map_or(1, |checks| checks.saturating_add(1))))
+            .map(|&store| {
+                (store, self.unresponsive_learners.get(&store).map_or(1, |checks| checks.saturating_add(1)))
+            })
             .collect();
     }
 

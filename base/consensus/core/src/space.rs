@@ -129,7 +129,8 @@ impl Freeing {
         let least = *self.least_free.insert(self.least_free.unwrap_or(u64::MAX).min(disk.free));
         let held = if disk.is_full(false) { 0 } else { disk.ballast() };
         self.rebuilt_with.take_if(|_| !disk.is_tight());
-        self.checks_left = if disk.is_tight() { CHECKS_AFTER_TIGHT } else { self.checks_left.saturating_sub(1) };
+        self.checks_left =
+            if disk.is_tight() { CHECKS_AFTER_TIGHT } else { self.checks_left.saturating_sub(1) };
         let is_long = state >= STATE_FACTOR * rows + disk.log_reserve();
         let fits = disk.has_room(COPY_FACTOR * rows, false);
         if disk.free - least > least / 4 + disk.log_reserve() {

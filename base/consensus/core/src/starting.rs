@@ -123,7 +123,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             self.state.check(group.id).map_err(|error| GroupError { group: group.id, error })?;
             self.starting.under_way.insert(group.id, (group, GroupStartStage::Checking));
         }
-        let mut groups: Vec<StartingGroup> = self.starting.under_way.values().map(|(group, _)| *group).collect();
+        let mut groups: Vec<StartingGroup> =
+            self.starting.under_way.values().map(|(group, _)| *group).collect();
         groups.sort_by_key(|group| !group.is_wanted);
         let mut may_rebuild = self.restoring.is_empty() && self.discarding.is_empty();
         let open_before = self.replicas.len();
@@ -166,7 +167,10 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
 
     fn open_checked(&mut self, id: GroupId) -> Result<Option<GroupStartStage>, StorageError> {
         self.open_group(id, true)?;
-        Ok(self.replicas.get(&id).map(|replica| GroupStartStage::CatchingUp(replica.node.raft.raft_log.committed)))
+        Ok(self
+            .replicas
+            .get(&id)
+            .map(|replica| GroupStartStage::CatchingUp(replica.node.raft.raft_log.committed)))
     }
 
     /// Returns whether a replica has applied its log up to `index`. A sole voter must also have become

@@ -100,8 +100,16 @@ impl SnapshotTransfers {
                 return;
             }
         }
-        let fetch =
-            SnapshotDownload { from, at, message, offset: 0, total: 0, asked_at: 0, heard_at: tick, complete: false };
+        let fetch = SnapshotDownload {
+            from,
+            at,
+            message,
+            offset: 0,
+            total: 0,
+            asked_at: 0,
+            heard_at: tick,
+            complete: false,
+        };
         self.fetches.insert(group, fetch);
     }
 

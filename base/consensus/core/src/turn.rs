@@ -14,7 +14,9 @@ use crate::jobs::changes_members;
 use crate::peer::{Now, PeerBatch, PeerMessage};
 use crate::peers::PeerTracker;
 use crate::replica::GroupReplica;
-use crate::replicas::{APPLY_BYTES_PER_TURN, GroupError, Replicas, Role, SNAPSHOT_LOG_BYTES_MIN, PendingTurnResults, Turn};
+use crate::replicas::{
+    APPLY_BYTES_PER_TURN, GroupError, PendingTurnResults, Replicas, Role, SNAPSHOT_LOG_BYTES_MIN, Turn,
+};
 use crate::storage::{GroupId, LogChange, LogStore, LogWrite, SnapshotStore, StateStore};
 use crate::transfers::SnapshotTransfers;
 
@@ -294,12 +296,21 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
 }
 
 /// Fails if raft asked for entries that could not be read, because raft's output since then is invalid.
-fn reading_failed<M: Machine, L: LogStore>(id: GroupId, replica: &GroupReplica<M, L>) -> Result<(), GroupError> {
+fn reading_failed<M: Machine, L: LogStore>(
+    id: GroupId,
+    replica: &GroupReplica<M, L>,
+) -> Result<(), GroupError> {
     replica.node.store().take_failure().map_or(Ok(()), |error| Err(GroupError { group: id, error }))
 }
 
 /// Puts a raft message into the outbox.
-fn post(peers: &mut PeerTracker, transfers: &mut SnapshotTransfers, tick: u64, id: GroupId, message: eraftpb::Message) {
+fn post(
+    peers: &mut PeerTracker,
+    transfers: &mut SnapshotTransfers,
+    tick: u64,
+    id: GroupId,
+    message: eraftpb::Message,
+) {
     let to = StoreId(message.to);
     if message.get_msg_type() == MessageType::MsgSnapshot {
         transfers.announced(id, to, tick);

@@ -291,7 +291,8 @@ mod tests {
             .route("/", get(|| async { vec![0_u8; LONG_BYTES] }))
             .route("/eggs.v1.ShardService/Call", page());
         let known = Arc::new(OnceLock::from(ClusterId([1; 16])));
-        let routes = Routes::from(router).with(Arc::new(EchoProtocol)).encrypted(secret, &known, "10.0.0.1:5000");
+        let routes =
+            Routes::from(router).with(Arc::new(EchoProtocol)).encrypted(secret, &known, "10.0.0.1:5000");
         Arc::new(ServerPort::new(routes, Connections::new(limits)))
     }
 

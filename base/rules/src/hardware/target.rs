@@ -218,7 +218,8 @@ mod tests {
 
     #[test]
     fn third_host_enables_domain_tolerance_only_at_no_space_cost() {
-        let mut cluster = TestDriveCluster::new(&[(0, 400), (0, 400), (0, 400), (1, 400), (1, 400), (1, 400)]);
+        let mut cluster =
+            TestDriveCluster::new(&[(0, 400), (0, 400), (0, 400), (1, 400), (1, 400), (1, 400)]);
         cluster.add(2, 40);
         assert_eq!(cluster.goal(), (2, false));
         assert!(cluster.hardware().with_losses(None).goal(DiskPool::Mixed).survives_domain);

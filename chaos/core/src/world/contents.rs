@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{Call, World};
 use crate::dice::RandomDrawPurpose;
-use crate::past::{RecordedChange, Former, Overwritten, CachedPart};
+use crate::past::{CachedPart, Former, Overwritten, RecordedChange};
 use crate::{Attributes, Lock, Op, Preset};
 
 /// A file has at most this many locks.

@@ -4,7 +4,7 @@
 use super::{Call, World};
 use crate::dice::{RandomDrawPurpose, fraction, mix};
 use crate::faults::FaultTrigger;
-use crate::past::{Former, CachedPart};
+use crate::past::{CachedPart, Former};
 use crate::{Attributes, FileId, Op, Preset};
 
 /// The probability that the reply to a change is lost under the `nfs-soft` preset.

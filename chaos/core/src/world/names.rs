@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::{Call, World};
 use crate::dice::RandomDrawPurpose;
-use crate::past::{RecordedChange, Former, Overwritten, CachedPart, Subject};
+use crate::past::{CachedPart, Former, Overwritten, RecordedChange, Subject};
 use crate::{Attributes, Entry, FileId, Listing};
 
 /// One name that a call has changed in the backing.
@@ -64,8 +64,10 @@ impl World {
             (_, false) => ("has", "removed it"),
             (_, true) => ("has the former", "replaced it"),
         };
-        let mut text =
-            format!("{answer} {name:?}, but {}", self.describe_staleness(call, &listing, change, did, "listing"));
+        let mut text = format!(
+            "{answer} {name:?}, but {}",
+            self.describe_staleness(call, &listing, change, did, "listing")
+        );
         if stale.len() > 1 {
             text += &format!("; {} more names differ", stale.len() - 1);
         }

@@ -93,7 +93,8 @@ impl NameCache {
                 break;
             }
             // A hard link always needs its attributes, because only they say which file it points to.
-            let needs_attributes = (list.want_attributes || target.is_link()) && target.shard() == inode.shard();
+            let needs_attributes =
+                (list.want_attributes || target.is_link()) && target.shard() == inode.shard();
             let attributes = if needs_attributes { Some(self.attributes(target)?.clone()) } else { None };
             reply.entries.push(pb::Entry {
                 name: name.clone(),

@@ -13,7 +13,7 @@ use eggs_proto::{InodeId, pb};
 
 use super::holder::ShardHolder;
 use super::name_cache::{CachedName, ListingProgress, NameCache};
-use super::{Bypass, Holds, Place, HoldSequence, SharedState};
+use super::{Bypass, HoldSequence, Holds, Place, SharedState};
 
 /// The effect of a write on names, if it succeeds.
 #[derive(Debug)]
@@ -62,7 +62,9 @@ impl BypassEffect {
                 is_plain.then(|| BypassEffect::Publishes(place(directory, name)))?
             }
             Op::Unlink(op) => BypassEffect::Removes(place(&op.directory, &op.name)),
-            Op::LocalRmdir(op) => BypassEffect::RemovesDirectory(place(&op.parent, &op.name), InodeId(op.target)),
+            Op::LocalRmdir(op) => {
+                BypassEffect::RemovesDirectory(place(&op.parent, &op.name), InodeId(op.target))
+            }
             Op::LocalMkdir(op) => BypassEffect::MakesDirectory(place(&op.parent, op.names.first()?)),
             // An object lock moves with a rename to the other name of its key.
             Op::Rename(op) if other_of_key(&op.old_name).is_some_and(|other| op.new_name == other) => {
@@ -71,10 +73,13 @@ impl BypassEffect {
             Op::Rename(op) if op.old_name != op.new_name => {
                 BypassEffect::Moves(place(&op.directory, &op.old_name), place(&op.directory, &op.new_name))
             }
-            Op::LocalMove(op) => {
-                BypassEffect::Moves(place(&op.old_directory, &op.old_name), place(&op.new_directory, &op.new_name))
+            Op::LocalMove(op) => BypassEffect::Moves(
+                place(&op.old_directory, &op.old_name),
+                place(&op.new_directory, &op.new_name),
+            ),
+            Op::HardLink(op) => {
+                BypassEffect::Links(InodeId(op.directory), place(&op.new_directory, &op.new_name))
             }
-            Op::HardLink(op) => BypassEffect::Links(InodeId(op.directory), place(&op.new_directory, &op.new_name)),
             _ => return None,
         })
     }

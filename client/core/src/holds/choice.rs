@@ -85,7 +85,8 @@ impl Holds {
             return;
         }
         let is_own = self.shared.activity.own.contains(&directory);
-        let counted = if is_own { ActivityKey::OwnDirectories(shard) } else { ActivityKey::Directory(directory) };
+        let counted =
+            if is_own { ActivityKey::OwnDirectories(shard) } else { ActivityKey::Directory(directory) };
         let is_busy = self.shared.activity.count(counted, now);
         // If the client already has a lease, taking a hold costs no more than sending a change.
         let is_worth_it = is_busy || (holder.is_some() && (self.shared.defers || is_own));

@@ -17,7 +17,7 @@ use super::name_cache::{CachedDirectory, ListingProgress, NameCache};
 use super::predict::{NewInodeKind, Prediction, Predictor, as_move};
 use super::replay::{Late, ReplayStep, first_step};
 use super::scope::{self, WriteScope};
-use super::{Change, Now, Place, HoldSequence, SharedState, Urgency};
+use super::{Change, HoldSequence, Now, Place, SharedState, Urgency};
 use crate::lease::Tenure;
 
 /// Queue limits. Beyond any of them, changes are acknowledged only once they are durable. This bounds what a
@@ -202,7 +202,8 @@ impl ShardHolder {
 
     /// Returns whether the lease is valid, so that the cache may be used (HO-3).
     pub fn is_trusted(&self, now: Duration) -> bool {
-        matches!(self.phase, HolderPhase::Holding) && self.lease.is_some_and(|(_, tenure)| tenure.is_trusted(now))
+        matches!(self.phase, HolderPhase::Holding)
+            && self.lease.is_some_and(|(_, tenure)| tenure.is_trusted(now))
     }
 
     pub fn has(&self, directory: InodeId) -> bool {
@@ -233,7 +234,11 @@ impl ShardHolder {
     }
 
     /// Returns the cached answer, or else the last change that the read must wait for.
-    pub fn read(&mut self, op: &shard_request::Op, now: Duration) -> Result<shard_reply::Result, HoldSequence> {
+    pub fn read(
+        &mut self,
+        op: &shard_request::Op,
+        now: Duration,
+    ) -> Result<shard_reply::Result, HoldSequence> {
         if !self.is_trusted(now) {
             return Err(self.last_change);
         }
@@ -409,7 +414,13 @@ impl ShardHolder {
     }
 
     /// Queues an operation on the lease itself, to be sent immediately.
-    fn control(&mut self, op: Op, what: HolderQueueItemKind, now: Duration, shared: &mut SharedState) -> HoldSequence {
+    fn control(
+        &mut self,
+        op: Op,
+        what: HolderQueueItemKind,
+        now: Duration,
+        shared: &mut SharedState,
+    ) -> HoldSequence {
         let sequence = shared.next_sequence();
         self.queue.push_back(HolderQueueItem { sequence, op, queued_at: now, what });
         self.hurry(sequence);

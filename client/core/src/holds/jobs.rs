@@ -10,9 +10,9 @@ use eggs_proto::pb::write_result::Result as Written;
 use eggs_proto::pb::{shard_reply, shard_request};
 use eggs_proto::{InodeId, ServiceError, ShardError, ShardId, Time, pb};
 
-use super::holder::{ChangeCallerState, ShardHolder, HolderQueueItem, HolderPhase, HolderQueueItemKind};
+use super::holder::{ChangeCallerState, HolderPhase, HolderQueueItem, HolderQueueItemKind, ShardHolder};
 use super::name_cache::{FILES_KNOWN_FOR, ListingProgress};
-use super::{LIFETIME, HoldSequence, SharedState};
+use super::{HoldSequence, LIFETIME, SharedState};
 use crate::lease::Tenure;
 
 /// How long a change that no request is waiting for stays queued, so that it can be batched with later
@@ -218,8 +218,9 @@ impl ShardHolder {
         let Some((_, tenure)) = self.lease else {
             return is_free(HolderJobKind::Lease).then_some(Duration::ZERO);
         };
-        let send_at =
-            |item: &HolderQueueItem| if self.is_urgent() { Duration::ZERO } else { item.queued_at + BATCH_DELAY };
+        let send_at = |item: &HolderQueueItem| {
+            if self.is_urgent() { Duration::ZERO } else { item.queued_at + BATCH_DELAY }
+        };
         let is_holding = matches!(self.phase, HolderPhase::Holding);
         let ends = !is_holding && self.queue.is_empty();
         let renew_at = if ends { Duration::ZERO } else { tenure.renew_at() };
@@ -270,7 +271,9 @@ impl ShardHolder {
             (Some((lease, _)), HolderPhase::Ending | HolderPhase::Late(_)) if self.queue.is_empty() => {
                 (JobPurpose::End, Op::EndLease(pb::EndLease { lease }))
             }
-            (Some((lease, tenure)), HolderPhase::Holding | HolderPhase::Ending) if now >= tenure.renew_at() => {
+            (Some((lease, tenure)), HolderPhase::Holding | HolderPhase::Ending)
+                if now >= tenure.renew_at() =>
+            {
                 (JobPurpose::Lease(now), Op::RenewLease(pb::RenewLease { lease }))
             }
             _ => return None,
@@ -463,11 +466,15 @@ impl ShardHolder {
                     if let Some(Written::LocalMkdir(made)) = written {
                         self.placing = made.placing();
                     }
-                    shared
-                        .outcomes
-                        .extend((change.caller == ChangeCallerState::Waits).then_some((sequence, change.result)));
+                    shared.outcomes.extend(
+                        (change.caller == ChangeCallerState::Waits).then_some((sequence, change.result)),
+                    );
                 }
-                (HolderQueueItemKind::Reserves(kind), Op::ReserveInodes(op), Some(Written::Numbers(reply))) => {
+                (
+                    HolderQueueItemKind::Reserves(kind),
+                    Op::ReserveInodes(op),
+                    Some(Written::Numbers(reply)),
+                ) => {
                     let ids = self.ids.entry(kind as usize).or_default();
                     ids.ranges.push_back(reply.first..reply.first.saturating_add(op.count.into()));
                     ids.is_asking = false;

@@ -12,7 +12,7 @@ use eggs_proto::pb::shard_reply::Result as Reply;
 use eggs_proto::pb::shard_request::Op;
 use eggs_proto::{InodeId, ServiceError, ShardError, names, pb};
 
-use super::{Place, HoldSequence, SharedState};
+use super::{HoldSequence, Place, SharedState};
 
 /// Number of cache misses per listing page. A page is requested on the first miss and then once per this many
 /// misses, because a page costs about as much as that many lookups.

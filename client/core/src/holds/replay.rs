@@ -17,7 +17,7 @@ use eggs_proto::pb::write_result::Result as Written;
 use eggs_proto::pb::{shard_reply, shard_request};
 use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 
-use super::holder::{ChangeCallerState, ShardHolder, HolderQueueItem, HolderPhase, QueuedChange};
+use super::holder::{ChangeCallerState, HolderPhase, HolderQueueItem, QueuedChange, ShardHolder};
 use super::jobs::{Done, HolderJobKind, JobPurpose, Patience, Unstored, Work, is_busy, is_unstored, refusal};
 use super::{Failure, Halt, SharedState, burial};
 
@@ -165,7 +165,8 @@ impl ShardHolder {
         let policies = change.unstored.clone()?;
         let Op::PutSmall(file) = &item.op else { return None };
         let files = vec![pb::PutSmall { directory: self.directory_of(item, shared).0, ..file.clone() }];
-        let is_last_try = change.step == ReplayStep::Apply || policies.span == Some(burial::fallback_layout());
+        let is_last_try =
+            change.step == ReplayStep::Apply || policies.span == Some(burial::fallback_layout());
         let waits_for_space = is_last_try && !late.has_lost_contents;
         let unstored = Unstored { files, policies, token: self.token, queue: None, waits_for_space };
         Some((JobPurpose::Store { sequences: vec![item.sequence], is_late: true }, Work::Store(unstored)))
@@ -176,7 +177,8 @@ impl ShardHolder {
         let change = item.change()?;
         let mut op = item.op.clone();
         shared.renumber(&mut op);
-        let patience = if change.caller == ChangeCallerState::Waits { Patience::Usual } else { Patience::Endless };
+        let patience =
+            if change.caller == ChangeCallerState::Waits { Patience::Usual } else { Patience::Endless };
         let (_, name) = item.place();
         let directory = self.directory_of(item, shared);
         let look_up = |name| {

@@ -8,7 +8,7 @@ use eggs_proto::pb::shard_reply::Result as Reply;
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::{InodeId, pb};
 
-use super::holder::{ChangeCallerState, ShardHolder, HolderQueueItem};
+use super::holder::{ChangeCallerState, HolderQueueItem, ShardHolder};
 use super::jobs::refusal;
 use super::{SharedState, scope};
 use crate::reservations::is_outdated;

@@ -130,7 +130,11 @@ pub fn kept_on_disks_for(claims: &[RedundancyClaim], drops: impl Fn(&Tiers) -> b
     first_harmed(Destroyer::Tiering, claims, |policies| !policies.is_some_and(lets_go))
 }
 
-fn first_harmed(by: Destroyer, claims: &[RedundancyClaim], harms: impl Fn(Option<&Policies>) -> bool) -> Option<Need> {
+fn first_harmed(
+    by: Destroyer,
+    claims: &[RedundancyClaim],
+    harms: impl Fn(Option<&Policies>) -> bool,
+) -> Option<Need> {
     let mut needs = Need::ALL.into_iter().filter(|&need| by.owes(need) == Duty::KeepRedundancy);
     needs.find(|&need| claims.iter().any(|claim| claim.need == need && harms(claim.policies.as_ref())))
 }

@@ -17,7 +17,7 @@ use eggs_proto::{BlockServiceId, address, pb};
 use eggs_report::disks::is_on;
 use eggs_trees::{ClusterPath, Moment};
 
-use self::line::{CompletionRequest, CompletionKind, asked, words};
+use self::line::{CompletionKind, CompletionRequest, asked, words};
 use crate::args::shuckle_address;
 use crate::context::CommandContext;
 use crate::failure::{CommandFailure, DONE, Outcome};
@@ -86,10 +86,16 @@ async fn names(asked: &CompletionRequest, shuckle: Vec<String>) -> Vec<String> {
 }
 
 /// Appends the candidate names to `names`. Returns false if the list was truncated.
-async fn fetch_names(asked: &CompletionRequest, shuckle: Vec<String>, names: &mut Vec<String>) -> Result<bool> {
+async fn fetch_names(
+    asked: &CompletionRequest,
+    shuckle: Vec<String>,
+    names: &mut Vec<String>,
+) -> Result<bool> {
     let connect = || Client::builder().addresses(shuckle).timeout(TIMEOUT).connect();
     match asked.kind {
-        CompletionKind::Path | CompletionKind::Deleted => return paths(&connect().await?, asked, names).await,
+        CompletionKind::Path | CompletionKind::Deleted => {
+            return paths(&connect().await?, asked, names).await;
+        }
         CompletionKind::Disk => names.extend(disks(&connect().await?.cluster_map().await?, &asked.typed)),
         CompletionKind::Host => {
             let map = connect().await?.cluster_map().await?;
@@ -100,7 +106,9 @@ async fn fetch_names(asked: &CompletionRequest, shuckle: Vec<String>, names: &mu
             let snapshots = connect().await?.snapshots().await?;
             names.extend(snapshots.iter().map(|snapshot| word(&snapshot.name)).collect::<BTreeSet<String>>());
         }
-        CompletionKind::User => names.extend(connect().await?.accounts().await?.into_iter().map(|user| user.name)),
+        CompletionKind::User => {
+            names.extend(connect().await?.accounts().await?.into_iter().map(|user| user.name))
+        }
         CompletionKind::Group => names.extend(groups(&asked.typed)),
     }
     Ok(true)

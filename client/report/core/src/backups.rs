@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use eggs_proto::pb;
-use eggs_shuckle_core::backups::{self, Drill, BackupLocationStatus};
+use eggs_shuckle_core::backups::{self, BackupLocationStatus, Drill};
 use serde::Serialize;
 
 use crate::time_text;

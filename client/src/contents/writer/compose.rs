@@ -64,7 +64,11 @@ enum ComposeStage {
 
 impl Composer {
     pub fn new(directory: &Directory) -> Composer {
-        let stage = if directory.shares_contents() { ComposeStage::Noting(Box::default()) } else { ComposeStage::Plain };
+        let stage = if directory.shares_contents() {
+            ComposeStage::Noting(Box::default())
+        } else {
+            ComposeStage::Plain
+        };
         Composer { stage, ..Composer::default() }
     }
 
@@ -466,7 +470,8 @@ impl FileWriter {
     /// Recovers from an error if it means that a lender is gone and the file can do without that lender.
     /// Otherwise returns the error.
     pub(super) fn fall_back(&mut self, error: ClientError) -> Result<()> {
-        let (ComposeStage::Lending(lending), true) = (&mut self.composer.stage, error.is_lender_gone()) else {
+        let (ComposeStage::Lending(lending), true) = (&mut self.composer.stage, error.is_lender_gone())
+        else {
             return Err(error);
         };
         self.failed |= lending.refused().is_err();

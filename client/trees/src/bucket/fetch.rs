@@ -133,7 +133,11 @@ pub(super) async fn run(job: &Arc<BucketSyncJob>, destination: &ClusterPath) -> 
 impl Visitor for BucketImport {
     type Node = ImportDirectoryNode;
 
-    async fn enter(&self, node: &mut ImportDirectoryNode, entered: &mut Entered<ImportDirectoryNode>) -> Result {
+    async fn enter(
+        &self,
+        node: &mut ImportDirectoryNode,
+        entered: &mut Entered<ImportDirectoryNode>,
+    ) -> Result {
         let job = &*self.job;
         let mut objects = MergeSide::in_bucket(node.is_in_bucket.then_some(&node.key));
         let marker = match objects.marker(job).await? {

@@ -177,7 +177,11 @@ fn is_link(item: &MergeItem) -> bool {
 impl Sender {
     /// Returns the names in a large directory that an export must compare, or `None` to compare all. A sync
     /// always compares all names, because it must detect an empty source.
-    async fn changed_names(&self, node: &BucketSendNode, changes: Option<&Changes>) -> Result<Option<SomeNames>> {
+    async fn changed_names(
+        &self,
+        node: &BucketSendNode,
+        changes: Option<&Changes>,
+    ) -> Result<Option<SomeNames>> {
         let earlier = self.earlier.as_ref().filter(|_| self.export.is_some());
         let (Some((earlier, census)), Some(directory), Some(changes)) = (earlier, node.now, changes) else {
             return Ok(None);
@@ -286,7 +290,13 @@ impl Sender {
     }
 
     /// Reports and counts a file whose attributes do not all fit into its object's metadata.
-    fn note_dropped_attributes(&self, node: &BucketSendNode, name: &[u8], key: &str, now_and_before: [Option<&MergeItem>; 2]) {
+    fn note_dropped_attributes(
+        &self,
+        node: &BucketSendNode,
+        name: &[u8],
+        key: &str,
+        now_and_before: [Option<&MergeItem>; 2],
+    ) {
         let [now, before] = now_and_before.map(|item| match item {
             Some(MergeItem::File(_, file)) if is_regular(file) && !file.xattrs.is_empty() => {
                 !self.new_object(file, key).is_whole

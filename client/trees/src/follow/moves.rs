@@ -72,7 +72,12 @@ pub(super) async fn repeat(
 
 /// Finds the moves between two instants. Directories come first, and each precedes the directories that end
 /// up inside it.
-async fn find(run: &OperationRun, source: &Client, top: &ClusterPath, instants: [Time; 2]) -> Result<Vec<SourceMove>> {
+async fn find(
+    run: &OperationRun,
+    source: &Client,
+    top: &ClusterPath,
+    instants: [Time; 2],
+) -> Result<Vec<SourceMove>> {
     let found = Arc::new(Mutex::new((Vec::new(), Vec::new())));
     let noted = found.clone();
     let trees = Trees::new(source).observer(move |event: Event<'_>| {

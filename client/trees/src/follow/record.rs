@@ -138,8 +138,13 @@ impl FollowRecord {
     pub(super) async fn claim(&mut self) -> Result {
         let own_until_ns = self.client.now().saturating_add(CLAIMED_FOR).0;
         let problem = self.stored.as_ref().map(|stored| stored.problem.clone()).unwrap_or_default();
-        self.put(StoredFollowState { source: self.source.clone(), own_until_ns, complete: self.complete(), problem })
-            .await
+        self.put(StoredFollowState {
+            source: self.source.clone(),
+            own_until_ns,
+            complete: self.complete(),
+            problem,
+        })
+        .await
     }
 
     pub(super) async fn finish(&mut self, complete: CompletedRound) -> Result {

@@ -67,7 +67,11 @@ pub(super) struct FollowDestination {
 
 impl FollowDestination {
     /// Acquires the destination. Fails while another follower holds it. A dead follower's key expires.
-    pub(super) async fn take(trees: &Trees, path: ClusterPath, directory: Directory) -> Result<FollowDestination> {
+    pub(super) async fn take(
+        trees: &Trees,
+        path: ClusterPath,
+        directory: Directory,
+    ) -> Result<FollowDestination> {
         // Check for permission to remove snapshots, which would otherwise pile up. The probe is harmless,
         // because no round has the instant zero.
         if let Err(error) =

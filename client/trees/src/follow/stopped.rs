@@ -41,7 +41,8 @@ impl Trees {
 async fn problem(client: &Client, copy: InodeId) -> Result<Option<String>> {
     let directory = client.directory_inode(copy).await?;
     let record = directory.key(FOLLOWER_KEY)?.get().await?;
-    let Some(stored) = record.and_then(|key| serde_json::from_slice::<StoredFollowState>(&key.value).ok()) else {
+    let Some(stored) = record.and_then(|key| serde_json::from_slice::<StoredFollowState>(&key.value).ok())
+    else {
         return Ok(None);
     };
     if !stored.problem.is_empty() {

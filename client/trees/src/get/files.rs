@@ -88,8 +88,11 @@ impl Downloader {
         if entry.target.is_symlink() {
             let target = self.view.client().read_link_inode(entry.target).await.about(&path)?;
             make_link(&local, &target, entry.metadata.as_ref(), self.no_clobber).about(local.display())?;
-            let has_xattrs =
-                entry.metadata.iter().flat_map(xattrs::of).any(|(name, _)| !xattrs::is_location_specific(&name));
+            let has_xattrs = entry
+                .metadata
+                .iter()
+                .flat_map(xattrs::of)
+                .any(|(name, _)| !xattrs::is_location_specific(&name));
             self.transfer.note_not_kept(&path, NotKept { xattrs: has_xattrs.into(), ..NotKept::default() });
             self.transfer.copied(0);
             return Ok(());
@@ -244,7 +247,10 @@ impl Downloader {
         if let Err(error) = file.copy_to_file(twin, &mut self.transfer.progress.counter(0, 1.0)).await {
             return Err(fetch_error(&self.transfer, path, &file, &local, error).await);
         }
-        self.transfer.note_not_kept(path, LocalFileAttributes::of(file.metadata()).give_to(&output).about(local.display())?);
+        self.transfer.note_not_kept(
+            path,
+            LocalFileAttributes::of(file.metadata()).give_to(&output).about(local.display())?,
+        );
         partial.rename(&local, self.no_clobber).about(local.display())?;
         self.transfer.copied(file.size());
         Ok(())

@@ -15,10 +15,10 @@ use rustix::fs::{AtFlags, StatxFlags, statx};
 
 use crate::local::leftovers::remove_leftovers;
 use crate::local::make_directory;
-use crate::local::notes::{ResumeState, Note};
+use crate::local::notes::{Note, ResumeState};
 use crate::local::partial::{Partial, boot_id};
 use crate::local::write::LocalFileAttributes;
-use crate::transfer::{RESUMED_BYTES_MIN, Transfer, InterruptionReporter, can_continue};
+use crate::transfer::{InterruptionReporter, RESUMED_BYTES_MIN, Transfer, can_continue};
 use crate::{About, ClusterPath, Error, Event, Restart, Result};
 
 /// Requests `STATX_MNT_ID_UNIQUE`, which is never reused for a later mount. Kernels before Linux 6.8 return

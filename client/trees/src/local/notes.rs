@@ -67,12 +67,20 @@ impl SourceFingerprint {
     /// Returns the fingerprint of a file in the cluster. The file's contents never change, but its attributes
     /// can, and an unfinished copy keeps the attributes that it started with. Size and times are 0, so that
     /// an older `eggsctl` that finds the note matches it to no local file and starts over.
-    pub(crate) fn of_copy(source: InodeId, attributes: NewAttributes, xattrs: &[(Bytes, Bytes)]) -> SourceFingerprint {
+    pub(crate) fn of_copy(
+        source: InodeId,
+        attributes: NewAttributes,
+        xattrs: &[(Bytes, Bytes)],
+    ) -> SourceFingerprint {
         let NewAttributes { mode, uid, gid, mtime } = attributes;
         let numbers = format!("{mode} {uid} {gid} {mtime:?}");
         let mut parts = vec![numbers.as_bytes()];
         parts.extend(xattrs.iter().flat_map(|(name, value)| [&name[..], &value[..]]));
-        SourceFingerprint { inode: source.0, attributes: Some(digest(&parts)), ..SourceFingerprint::default() }
+        SourceFingerprint {
+            inode: source.0,
+            attributes: Some(digest(&parts)),
+            ..SourceFingerprint::default()
+        }
     }
 }
 

@@ -18,7 +18,7 @@ use crate::local::special_file;
 use crate::transfer::destination::{find_instead, give_more};
 use crate::transfer::hard_links::{CopyName, LinkedFile};
 use crate::transfer::inherit::{CopyAttributes, owned_by};
-use crate::transfer::sending::{Original, ClusterFileUpload, span_bytes_max};
+use crate::transfer::sending::{ClusterFileUpload, Original, span_bytes_max};
 use crate::transfer::{Transfer, blocking};
 use crate::{About, ClusterPath, Error, Result, xattrs};
 

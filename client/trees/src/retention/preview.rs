@@ -95,7 +95,13 @@ async fn preview(
         found: Mutex::new(*found),
         left: Mutex::default(),
     });
-    let root = CollectionPreviewDirectory { inode: directory, above: directory, death: None, lives: true, path: path.into() };
+    let root = CollectionPreviewDirectory {
+        inode: directory,
+        above: directory,
+        death: None,
+        lives: true,
+        path: path.into(),
+    };
     let result = walk::visit(visitor.clone(), vec![root], run).await;
     *found = *visitor.found.lock();
     result
@@ -125,7 +131,11 @@ impl CollectionPreview {
         self.deadline.is_some_and(|deadline| Instant::now() > deadline)
     }
 
-    async fn living(&self, node: &CollectionPreviewDirectory, children: &mut Vec<CollectionPreviewDirectory>) -> Result {
+    async fn living(
+        &self,
+        node: &CollectionPreviewDirectory,
+        children: &mut Vec<CollectionPreviewDirectory>,
+    ) -> Result {
         let mut listing = self.retention.client.list_inode(node.inode, ListOptions::default());
         // The directory may have been removed since it was found.
         while !self.is_late()
@@ -143,7 +153,11 @@ impl CollectionPreview {
         Ok(())
     }
 
-    async fn dead(&self, node: &CollectionPreviewDirectory, children: &mut Vec<CollectionPreviewDirectory>) -> Result {
+    async fn dead(
+        &self,
+        node: &CollectionPreviewDirectory,
+        children: &mut Vec<CollectionPreviewDirectory>,
+    ) -> Result {
         let rule = self.retention.rule(node.inode).await.about(&node.path)?;
         let mut visit = Visit::new(rule, self.retention.now);
         let mut entries = self.retention.upkeep.dead_entries(node.inode);
@@ -170,7 +184,13 @@ impl CollectionPreview {
     }
 
     /// Counts an entry. A deleted directory that is due is counted when it is visited instead.
-    fn judged(&self, node: &CollectionPreviewDirectory, entry: pb::Entry, verdict: Verdict, children: &mut Vec<CollectionPreviewDirectory>) -> Result {
+    fn judged(
+        &self,
+        node: &CollectionPreviewDirectory,
+        entry: pb::Entry,
+        verdict: Verdict,
+        children: &mut Vec<CollectionPreviewDirectory>,
+    ) -> Result {
         let inode = InodeId(entry.target);
         let path = node.path.join(&entry.name);
         let is_directory = entry.owned && inode.is_directory();
@@ -218,7 +238,11 @@ impl CollectionPreview {
 impl Visitor for CollectionPreview {
     type Node = CollectionPreviewDirectory;
 
-    async fn enter(&self, node: &mut CollectionPreviewDirectory, entered: &mut Entered<CollectionPreviewDirectory>) -> Result {
+    async fn enter(
+        &self,
+        node: &mut CollectionPreviewDirectory,
+        entered: &mut Entered<CollectionPreviewDirectory>,
+    ) -> Result {
         if !self.is_late() {
             if node.lives {
                 self.living(node, &mut entered.children).await?;

@@ -209,12 +209,15 @@ impl Fingerprints {
         self.has_crcs |= state.crc.is_some();
         let any = self.compares_contents.then_some(SyncMatchKey::Any);
         let file = (self.mirrored == MirroredXattrs::All).then_some(SyncMatchKey::File(state.file));
-        for stamp in
-            [Some(SyncMatchKey::Time(state.mtime)), state.crc.map(SyncMatchKey::Crc), any, file].into_iter().flatten()
+        for stamp in [Some(SyncMatchKey::Time(state.mtime)), state.crc.map(SyncMatchKey::Crc), any, file]
+            .into_iter()
+            .flatten()
         {
             self.contents.insert(self.contents_of(name, state, &stamp));
         }
-        for stamp in state.etag().into_iter().flat_map(|etag| [SyncMatchKey::Etag(etag), SyncMatchKey::AnyEtag]) {
+        for stamp in
+            state.etag().into_iter().flat_map(|etag| [SyncMatchKey::Etag(etag), SyncMatchKey::AnyEtag])
+        {
             self.contents.insert(self.contents_of(name, state, &stamp));
         }
         self.attributes.insert(self.attributes_of(name, state));
@@ -313,7 +316,12 @@ impl Fingerprints {
     /// Returns how the destination entry differs from `source`. `same` is the result of comparing the
     /// contents. If it is `None`, sizes and times decide, as well as checksums within the cluster. ETags are
     /// compared in both cases.
-    pub(crate) fn difference(&self, name: &[u8], source: &SyncEntryState, same: Option<bool>) -> SyncDifference {
+    pub(crate) fn difference(
+        &self,
+        name: &[u8],
+        source: &SyncEntryState,
+        same: Option<bool>,
+    ) -> SyncDifference {
         let names = if source.is_directory() { &self.directories } else { &self.others };
         if !names.contains(&self.hasher.hash_one(name)) {
             return SyncDifference::Missing;
@@ -386,14 +394,30 @@ mod tests {
             (b"a", file(4, 1_500_000_001), SyncDifference::Contents),
             (b"a", SyncEntryState { mode: 0o600, ..file(3, 1_500_000_001) }, SyncDifference::Attributes),
             (b"a", SyncEntryState { uid: 2, ..file(3, 1_500_000_001) }, SyncDifference::Attributes),
-            (b"a", SyncEntryState { xattrs: marked("user.a"), ..file(3, 1_500_000_001) }, SyncDifference::Attributes),
-            (b"a", SyncEntryState { xattrs: marked("security.selinux"), ..file(3, 1_500_000_001) }, SyncDifference::None),
+            (
+                b"a",
+                SyncEntryState { xattrs: marked("user.a"), ..file(3, 1_500_000_001) },
+                SyncDifference::Attributes,
+            ),
+            (
+                b"a",
+                SyncEntryState { xattrs: marked("security.selinux"), ..file(3, 1_500_000_001) },
+                SyncDifference::None,
+            ),
             (b"marked", file(3, 5), SyncDifference::None),
             (b"marked", SyncEntryState { xattrs: marked("user.b"), ..file(3, 5) }, SyncDifference::None),
-            (b"marked", SyncEntryState { xattrs: marked("user.c"), ..file(3, 5) }, SyncDifference::Attributes),
+            (
+                b"marked",
+                SyncEntryState { xattrs: marked("user.c"), ..file(3, 5) },
+                SyncDifference::Attributes,
+            ),
             (b"b", file(3, 1_500_000_001), SyncDifference::Missing),
             (b"d", SyncEntryState { kind: SyncEntryKind::Directory, ..file(0, 5) }, SyncDifference::None),
-            (b"d", SyncEntryState { kind: SyncEntryKind::Directory, ..file(0, 6) }, SyncDifference::Attributes),
+            (
+                b"d",
+                SyncEntryState { kind: SyncEntryKind::Directory, ..file(0, 6) },
+                SyncDifference::Attributes,
+            ),
             (b"d", SyncEntryState { kind: SyncEntryKind::Directory, ..file(0, 0) }, SyncDifference::None),
             (b"pipe", pipe(0o600, 5), SyncDifference::None),
             (b"pipe", pipe(0o644, 5), SyncDifference::Contents),
@@ -405,7 +429,10 @@ mod tests {
         assert!(there.has_other_kind(b"d", false) && !there.has_other_kind(b"d", true));
         let mut there = Fingerprints::new(false, false);
         there.add(b"a", &SyncEntryState { uid: 9, ..file(3, 1) });
-        assert_eq!(there.difference(b"a", &SyncEntryState { mode: 0o4644, ..file(3, 1) }, None), SyncDifference::None);
+        assert_eq!(
+            there.difference(b"a", &SyncEntryState { mode: 0o4644, ..file(3, 1) }, None),
+            SyncDifference::None
+        );
     }
 
     #[test]
@@ -443,7 +470,10 @@ mod tests {
     fn etags_tell_files_with_one_crc_apart() {
         let local = |etag: &str, mtime| {
             let record = Record { etag: etag.to_owned(), ..Record::default() };
-            SyncEntryState { xattrs: Vec::from_iter((!etag.is_empty()).then(|| record.to_xattr())), ..file(3, mtime) }
+            SyncEntryState {
+                xattrs: Vec::from_iter((!etag.is_empty()).then(|| record.to_xattr())),
+                ..file(3, mtime)
+            }
         };
         let stored = |etag| SyncEntryState { crc: Some(1), ..local(etag, 1) };
         for (source, destination, differs) in [

@@ -9,12 +9,12 @@ use bytes::Bytes;
 use eggs_client::{Metadata, NewAttributes, Refusal, Replace, View};
 use eggs_proto::{InodeId, Time};
 
-use super::compare::{SyncDifference, Fingerprints, SyncEntryState, crc_of};
-use super::ends::{SyncItem, SyncItemOrigin, PageReader, ReadEnd, WriteEnd};
+use super::compare::{Fingerprints, SyncDifference, SyncEntryState, crc_of};
+use super::ends::{PageReader, ReadEnd, SyncItem, SyncItemOrigin, WriteEnd};
 use crate::copy::CopyTree;
 use crate::damage::DamageCheck;
 use crate::error::unless_missing;
-use crate::get::files::{Downloader, DownloadDirectory};
+use crate::get::files::{DownloadDirectory, Downloader};
 use crate::local::ShortPath;
 use crate::local::leftovers::{make_or_tidy, remove_unused};
 use crate::local::write::LocalFileAttributes;
@@ -82,7 +82,11 @@ impl Copier {
 
     /// Resolves a destination directory. If `make` is set, the directory is created with those attributes.
     /// Otherwise it may turn out not to exist.
-    pub(crate) async fn open_destination(&self, to: &WriteEnd, make: Option<&SyncEntryState>) -> Result<WriteEnd> {
+    pub(crate) async fn open_destination(
+        &self,
+        to: &WriteEnd,
+        make: Option<&SyncEntryState>,
+    ) -> Result<WriteEnd> {
         Ok(match (to, make) {
             (WriteEnd::Nothing | WriteEnd::Cluster(..), _) => to.clone(),
             (WriteEnd::Local(path), Some(_)) => {
@@ -119,9 +123,13 @@ impl Copier {
             WriteEnd::Local(path) => {
                 path.metadata().ok().map(|found| SyncEntryState::local(&found, xattrs::of_local(path).0))
             }
-            WriteEnd::Cluster(_, path) | WriteEnd::Named(_, path) => {
-                self.transfer.client().stat(path.as_bytes()).await.ok().map(|found| SyncEntryState::of(&found))
-            }
+            WriteEnd::Cluster(_, path) | WriteEnd::Named(_, path) => self
+                .transfer
+                .client()
+                .stat(path.as_bytes())
+                .await
+                .ok()
+                .map(|found| SyncEntryState::of(&found)),
         };
         let mut there = Fingerprints::new(self.keeps_owners, self.checksum).mirroring(self.mirrored);
         found.inspect(|found| there.add(b"", found));
@@ -228,7 +236,11 @@ impl Copier {
     }
 
     /// Returns the attributes of a source directory in the cluster.
-    pub(crate) async fn source_state(&self, directory: InodeId, path: &ClusterPath) -> Result<SyncEntryState> {
+    pub(crate) async fn source_state(
+        &self,
+        directory: InodeId,
+        path: &ClusterPath,
+    ) -> Result<SyncEntryState> {
         Ok(SyncEntryState::of(&self.get.view.stat_inode(directory).await.about(path)?))
     }
 
@@ -256,7 +268,9 @@ impl Copier {
                         std::fs::remove_file(&there).about(there.display())?;
                     }
                 }
-                self.get.get_files(DownloadDirectory { path, inode: *inode, local: short.path() }, entries).await
+                self.get
+                    .get_files(DownloadDirectory { path, inode: *inode, local: short.path() }, entries)
+                    .await
             }
             (ReadEnd::Cluster(inode, path), WriteEnd::Cluster(directory, to)) => {
                 self.copy.copy_files(*inode, &path.into(), &to.into(), directory, entries).await
@@ -308,7 +322,13 @@ impl Copier {
         self.set(&found, path, state, Some(state.mtime).filter(|mtime| !mtime.is_unset())).await
     }
 
-    async fn set(&self, found: &Metadata, path: &ClusterPath, state: &SyncEntryState, mtime: Option<Time>) -> Result {
+    async fn set(
+        &self,
+        found: &Metadata,
+        path: &ClusterPath,
+        state: &SyncEntryState,
+        mtime: Option<Time>,
+    ) -> Result {
         let &SyncEntryState { mode, uid, gid, .. } = state;
         let attributes = NewAttributes { mode, uid, gid, mtime: mtime.map(|time| time.0) };
         let attributes = owned_by(self.owner, attributes, found.is_directory());

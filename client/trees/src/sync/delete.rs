@@ -68,7 +68,11 @@ struct SyncRemovalDirectory {
 impl Visitor for RemoveExcept {
     type Node = SyncRemovalDirectory;
 
-    async fn enter(&self, node: &mut SyncRemovalDirectory, entered: &mut Entered<SyncRemovalDirectory>) -> Result {
+    async fn enter(
+        &self,
+        node: &mut SyncRemovalDirectory,
+        entered: &mut Entered<SyncRemovalDirectory>,
+    ) -> Result {
         let copier = &self.0.copier;
         let to = copier.open_destination(&node.above.below(&node.name), None).await?;
         let Some(mut reader) = copier.read(&to) else { return Ok(()) };
@@ -82,7 +86,12 @@ impl Visitor for RemoveExcept {
                     node.kept = true;
                 } else if item.state.is_directory() {
                     let path = node.path.join(&item.name);
-                    entered.children.push(SyncRemovalDirectory { above: to.clone(), path, name: item.name, kept: false });
+                    entered.children.push(SyncRemovalDirectory {
+                        above: to.clone(),
+                        path,
+                        name: item.name,
+                        kept: false,
+                    });
                 } else {
                     files.push(item.name);
                 }

@@ -125,7 +125,11 @@ impl PreviousSync {
         let is_needed = *pass != IncrementalSyncPass::Last && !waiting.is_empty();
         let lacks_some =
             waiting.len() == WAITING_LINKS_MAX || waiting.iter().any(|file| !transfer.has_met(*file));
-        *pass = if *pass == IncrementalSyncPass::First && lacks_some { IncrementalSyncPass::Search } else { IncrementalSyncPass::Last };
+        *pass = if *pass == IncrementalSyncPass::First && lacks_some {
+            IncrementalSyncPass::Search
+        } else {
+            IncrementalSyncPass::Last
+        };
         is_needed
     }
 }
@@ -138,7 +142,10 @@ impl KnownDirectoryChanges {
         let pair = |original: ChildChanges| {
             let copy = copies.get(&original.name)?;
             let has_changes = original.has_changes || copy.has_changes;
-            Some((original.name, KnownDirectoryPair { original: original.inode, copy: copy.inode, has_changes }))
+            Some((
+                original.name,
+                KnownDirectoryPair { original: original.inode, copy: copy.inode, has_changes },
+            ))
         };
         KnownDirectoryChanges {
             is_changed: source.is_changed || destination.is_changed,

@@ -286,9 +286,10 @@ impl PageReader {
     pub(crate) fn new(view: &View, from: &ReadEnd, run: &OperationRun) -> PageReader {
         let cursor = match from {
             ReadEnd::Local(path) => SyncListingCursor::Local(path.clone(), None, None),
-            ReadEnd::Cluster(inode, path) => {
-                SyncListingCursor::Cluster(Box::new(view.list_inode(*inode, walk::with_attributes())), path.clone())
-            }
+            ReadEnd::Cluster(inode, path) => SyncListingCursor::Cluster(
+                Box::new(view.list_inode(*inode, walk::with_attributes())),
+                path.clone(),
+            ),
         };
         PageReader { cursor, is_past: !view.time().is_unset(), ended: false, run: run.clone() }
     }

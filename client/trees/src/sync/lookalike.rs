@@ -6,7 +6,7 @@ use eggs_client::{Directory, Entry, Metadata};
 use eggs_proto::{InodeId, Time};
 
 use super::compare::Fingerprints;
-use super::ends::{SyncItem, SyncItemOrigin, ReadEnd, WriteEnd};
+use super::ends::{ReadEnd, SyncItem, SyncItemOrigin, WriteEnd};
 use super::visit::SyncTree;
 use crate::error::unless_refused;
 use crate::{About as _, Result};

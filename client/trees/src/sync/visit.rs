@@ -10,10 +10,10 @@ use bytes::Bytes;
 use eggs_proto::InodeId;
 use parking_lot::Mutex;
 
-use super::compare::{SyncDifference, Fingerprints, SyncEntryState};
+use super::compare::{Fingerprints, SyncDifference, SyncEntryState};
 use super::copier::Copier;
-use super::earlier::{PreviousSync, KnownDirectoryChanges};
-use super::ends::{SyncItem, SyncItemOrigin, ReadEnd, WriteEnd};
+use super::earlier::{KnownDirectoryChanges, PreviousSync};
+use super::ends::{ReadEnd, SyncItem, SyncItemOrigin, WriteEnd};
 use super::lookalike;
 use super::options::SyncOptions;
 use super::{repair, rollback};
@@ -135,7 +135,12 @@ impl SyncTree {
     }
 
     /// Returns the subdirectories with changes, for a directory whose own entries are unchanged.
-    async fn changed_children(&self, node: &SyncDirectory, to: &WriteEnd, known: KnownDirectoryChanges) -> Result<Vec<SyncDirectory>> {
+    async fn changed_children(
+        &self,
+        node: &SyncDirectory,
+        to: &WriteEnd,
+        known: KnownDirectoryChanges,
+    ) -> Result<Vec<SyncDirectory>> {
         let ReadEnd::Cluster(_, above) = &node.from else { return Ok(Vec::new()) };
         self.has_entries.fetch_or(!known.pairs.is_empty(), Relaxed);
         let mut children = Vec::new();
@@ -188,7 +193,14 @@ impl SyncTree {
         }
         let to = to.below(&item.name);
         let path = node.path.join(&item.name);
-        Ok(Some(SyncDirectory { from, to, path, state: item.state, is_same, copy: pair.map(|pair| pair.copy) }))
+        Ok(Some(SyncDirectory {
+            from,
+            to,
+            path,
+            state: item.state,
+            is_same,
+            copy: pair.map(|pair| pair.copy),
+        }))
     }
 
     /// Copies the entries of a page that differ, or sets their attributes. Returns true if something was
@@ -227,7 +239,8 @@ impl SyncTree {
             let mut difference = there.difference(&item.name, &item.state, same);
             // Check for damage before checking hard links, which would make the damaged file the target of
             // new links.
-            if matches!(difference, SyncDifference::None | SyncDifference::Attributes) && damaged.contains(&item.name)
+            if matches!(difference, SyncDifference::None | SyncDifference::Attributes)
+                && damaged.contains(&item.name)
             {
                 if run.is_refused(Box::pin(repair::begin(&self.copier, to, &item)).await)? {
                     broken = true;
@@ -336,7 +349,10 @@ impl Visitor for SyncTree {
             let run = &self.copier.transfer.run;
             rollback::bring_back(run, &self.options, &node.from, &node.to, &node.path).await?;
         }
-        let to = self.copier.open_destination(&node.to, Some(&node.state).filter(|_| !self.options.dry_run)).await?;
+        let to = self
+            .copier
+            .open_destination(&node.to, Some(&node.state).filter(|_| !self.options.dry_run))
+            .await?;
         let mut names = HashSet::new();
         // Exempt the top directory, because the source itself may be a link to its file system.
         if node.path.name().is_some() && matches!(&node.from, ReadEnd::Local(path) if self.is_elsewhere(path))

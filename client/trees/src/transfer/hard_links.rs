@@ -48,7 +48,11 @@ impl LinkedFile {
     }
 
     pub(crate) fn of(file: &Metadata) -> Option<LinkedFile> {
-        (file.links() > 1).then_some(LinkedFile { file: HardLinkFileId::of(file), size: file.size, modified: None })
+        (file.links() > 1).then_some(LinkedFile {
+            file: HardLinkFileId::of(file),
+            size: file.size,
+            modified: None,
+        })
     }
 
     pub(crate) fn of_entry(entry: &Entry) -> Option<LinkedFile> {
@@ -91,9 +95,11 @@ impl CopyName {
     async fn file(&self) -> Option<HardLinkFileId> {
         match self {
             CopyName::Local(path) => HardLinkFileId::at(path),
-            CopyName::Cluster(directory, name) => {
-                directory.lookup(name).await.ok().map(|found| HardLinkFileId(found.inode.0, found.metadata.identity))
-            }
+            CopyName::Cluster(directory, name) => directory
+                .lookup(name)
+                .await
+                .ok()
+                .map(|found| HardLinkFileId(found.inode.0, found.metadata.identity)),
         }
     }
 }
@@ -127,7 +133,12 @@ impl HardLinks {
 
     /// Links `to` to the first copy. Returns false on failure, for example if another file has taken the
     /// first copy's name.
-    async fn link(&self, (first, file): &(CopyName, HardLinkFileId), to: &CopyName, replace: Replace) -> bool {
+    async fn link(
+        &self,
+        (first, file): &(CopyName, HardLinkFileId),
+        to: &CopyName,
+        replace: Replace,
+    ) -> bool {
         match (first, to) {
             (CopyName::Cluster(from, name), CopyName::Cluster(to, new_name)) => {
                 let version = InodeId(file.0);

@@ -15,8 +15,8 @@ use eggs_client::{
 use eggs_proto::InodeId;
 use futures_util::future::BoxFuture;
 
-use super::{RESUMED_BYTES_MIN, Transfer, InterruptionReporter, can_continue};
-use crate::local::notes::{ResumeState, SourceFingerprint, Note};
+use super::{InterruptionReporter, RESUMED_BYTES_MIN, Transfer, can_continue};
+use crate::local::notes::{Note, ResumeState, SourceFingerprint};
 use crate::local::read::LocalFile;
 use crate::{About, Error, Event, Restart, Result};
 
@@ -63,7 +63,8 @@ impl ClusterFileUpload<'_> {
                 Original::Local(file, _) => file.metadata.len(),
                 Original::Cluster(file, _) => file.size(),
             };
-            let sent = if bytes >= RESUMED_BYTES_MIN { self.resumable().await } else { self.without_resume().await };
+            let sent =
+                if bytes >= RESUMED_BYTES_MIN { self.resumable().await } else { self.without_resume().await };
             match sent {
                 Ok(result) => result,
                 Err(error) => Err(self.error(error).await),
@@ -151,7 +152,11 @@ impl ClusterFileUpload<'_> {
         writer.finish().await.map(|_| Ok(()))
     }
 
-    async fn remains(&self, made_from: &SourceFingerprint, begun: Option<ResumeState>) -> eggs_client::Result<InterruptedUpload> {
+    async fn remains(
+        &self,
+        made_from: &SourceFingerprint,
+        begun: Option<ResumeState>,
+    ) -> eggs_client::Result<InterruptedUpload> {
         let Some(ResumeState::Put { file, cookie, source: was_made_from }) = begun else {
             return Ok(InterruptedUpload::Nothing);
         };

@@ -315,7 +315,12 @@ impl UndeleteTree {
 
     /// Restores the dead entries of a directory. Files are batched into requests, and directories are
     /// restored concurrently.
-    async fn many(&self, node: &UndeleteTarget, deaths: Vec<Death>, entered: &mut Entered<UndeleteTarget>) -> Result {
+    async fn many(
+        &self,
+        node: &UndeleteTarget,
+        deaths: Vec<Death>,
+        entered: &mut Entered<UndeleteTarget>,
+    ) -> Result {
         let (directories, files): (Vec<_>, Vec<_>) =
             deaths.into_iter().partition(|death| death.target.is_directory());
         for deaths in files.chunks(NAMES_AT_ONCE).chain(directories.chunks(DIRECTORIES_AT_ONCE)) {
@@ -423,7 +428,8 @@ impl UndeleteTree {
         mut moved: BTreeMap<Bytes, InodeId>,
         entered: &mut Entered<UndeleteTarget>,
     ) -> Result<Vec<UndeleteTarget>> {
-        let place = |name: &[u8], inode| UndeleteTarget { directory: node.inode, inode, path: node.path.join(name) };
+        let place =
+            |name: &[u8], inode| UndeleteTarget { directory: node.inode, inode, path: node.path.join(name) };
         let mut listing = self.run.client().list_inode(node.inode, ListOptions::default()).with_links();
         loop {
             let page = match listing.next_page().await {

@@ -87,7 +87,11 @@ impl VerifyTree {
 
     /// Verifies the files among dead entries, and queues the directories and anchors. Entries that do not own
     /// their target are skipped, because it was moved elsewhere.
-    async fn deaths(&self, mut deaths: Vec<(TreePath, Death)>, entered: &mut Entered<VerifyHistoryNode>) -> Result {
+    async fn deaths(
+        &self,
+        mut deaths: Vec<(TreePath, Death)>,
+        entered: &mut Entered<VerifyHistoryNode>,
+    ) -> Result {
         deaths.retain(|(_, death)| death.owned);
         for (path, death) in deaths.extract_if(.., |(_, death)| death.target.is_directory()) {
             entered.children.push(VerifyHistoryNode { inode: death.target, path, lives: false });
@@ -102,7 +106,12 @@ impl VerifyTree {
             if death.target.is_link() {
                 entered.children.extend(self.node(&found, path.clone()));
             }
-            files.push(FileToVerify { path, inode: found.inode, size: found.size, died_at: Some(death.died_at) });
+            files.push(FileToVerify {
+                path,
+                inode: found.inode,
+                size: found.size,
+                died_at: Some(death.died_at),
+            });
         }
         entered.broken |= self.files(files).await?;
         Ok(())

@@ -3,7 +3,7 @@
 
 use eggs_proto::{Time, TransactionId, pb};
 
-use super::{Driver, Output, TransactionPhase, RECORD_TIMEOUT, RunningTransaction, DriverTimer, propose};
+use super::{Driver, DriverTimer, Output, RECORD_TIMEOUT, RunningTransaction, TransactionPhase, propose};
 use crate::moves::{MoveClaim, MoveDecision};
 
 impl Driver {

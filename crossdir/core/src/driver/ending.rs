@@ -7,8 +7,8 @@ use std::time::Duration;
 use eggs_proto::{ShardId, Time, TransactionId, pb};
 
 use super::{
-    RequestOwner, Driver, Output, TransactionPhase, RECORD_BATCH, RECORD_DELAY, RECORD_TIMEOUT, STEP_TIMEOUT, DriverTimer, backoff,
-    propose,
+    Driver, DriverTimer, Output, RECORD_BATCH, RECORD_DELAY, RECORD_TIMEOUT, RequestOwner, STEP_TIMEOUT,
+    TransactionPhase, backoff, propose,
 };
 use crate::transaction::StepOutcome;
 
@@ -155,7 +155,8 @@ impl Driver {
     pub(super) fn finished(&mut self, finished: &[TransactionId], now: Time, out: &mut Vec<Output>) {
         for &transaction in finished {
             // The end was proposed by another driver, or it was recorded twice.
-            let over = |running: &super::RunningTransaction| matches!(running.phase, TransactionPhase::Over { .. });
+            let over =
+                |running: &super::RunningTransaction| matches!(running.phase, TransactionPhase::Over { .. });
             if !self.running.get(&transaction).is_some_and(over) {
                 continue;
             }
@@ -170,7 +171,11 @@ impl Driver {
                 self.release(transaction, now, out);
             }
             let reply = running.answer.or(running.recorded_answer).unwrap_or_default();
-            self.end(transaction, EndedTransaction::new(kind, running.started_at, running.shards, reply), now);
+            self.end(
+                transaction,
+                EndedTransaction::new(kind, running.started_at, running.shards, reply),
+                now,
+            );
         }
         self.forget_what_is_safe(now, out);
     }
@@ -279,7 +284,13 @@ impl Driver {
                 }
                 self.tags.insert(next_tag, RequestOwner::Forgetting(shard));
                 self.next_tag += 1;
-                batches.flight.insert(InFlightForget { tag: next_tag, transactions, floor, attempts: 1, sent: true })
+                batches.flight.insert(InFlightForget {
+                    tag: next_tag,
+                    transactions,
+                    floor,
+                    attempts: 1,
+                    sent: true,
+                })
             }
         };
         let forget = pb::ForgetTransactions {

@@ -28,8 +28,8 @@ use eggs_proto::{CrossdirError, InodeId, ShardId, Time, TransactionId, pb};
 use pb::write_op::Op;
 
 use super::{
-    MoveProgress, NextAction, StepOutcome, StepRequest, TransactionSteps, impossible, lock_edge, other_name, refusal, refused, reply,
-    unlock_edge,
+    MoveProgress, NextAction, StepOutcome, StepRequest, TransactionSteps, impossible, lock_edge, other_name,
+    refusal, refused, reply, unlock_edge,
 };
 use crate::locks::{LockSet, Mode, Resource};
 use crate::moves::MoveClaim;
@@ -171,7 +171,10 @@ impl ExchangeTransaction {
             owners.push(pb::DirectoryOwner { directory: directory.0, owner: owner.0 });
         }
         let request = |(shard, owners)| {
-            StepRequest::Write(shard, Op::SetOwners(pb::SetOwners { transaction: self.transaction.0, owners }))
+            StepRequest::Write(
+                shard,
+                Op::SetOwners(pb::SetOwners { transaction: self.transaction.0, owners }),
+            )
         };
         shards.into_iter().map(request).collect()
     }
@@ -231,7 +234,8 @@ impl TransactionSteps for ExchangeTransaction {
         drop(parents);
         match first {
             Some(at) => {
-                self.state = ExchangeState::Checking(AncestorWalk { from: at, at, then, ..AncestorWalk::default() });
+                self.state =
+                    ExchangeState::Checking(AncestorWalk { from: at, at, then, ..AncestorWalk::default() });
                 StepRequest::Stat(at)
             }
             None => {
@@ -271,7 +275,9 @@ impl TransactionSteps for ExchangeTransaction {
                 let read = std::mem::take(read);
                 NextAction::Clear(self.claim(read), Some(refused(error, message)))
             }
-            (ExchangeState::Locking, StepOutcome::Refused(error, message)) => NextAction::Finish(refused(error, message)),
+            (ExchangeState::Locking, StepOutcome::Refused(error, message)) => {
+                NextAction::Finish(refused(error, message))
+            }
             (ExchangeState::Locking, StepOutcome::Done { .. } | StepOutcome::Linked { .. }) => {
                 self.state = ExchangeState::Exchanging;
                 NextAction::Step(self.exchange())
@@ -284,7 +290,10 @@ impl TransactionSteps for ExchangeTransaction {
                 self.state = ExchangeState::Unlocking(refused(error, message));
                 NextAction::Step(self.unlock())
             }
-            (ExchangeState::SettingOwners(at, rest), StepOutcome::Done { .. } | StepOutcome::Linked { .. }) => {
+            (
+                ExchangeState::SettingOwners(at, rest),
+                StepOutcome::Done { .. } | StepOutcome::Linked { .. },
+            ) => {
                 let at = *at;
                 let rest = std::mem::take(rest);
                 self.go_on(at, rest)
@@ -304,7 +313,9 @@ impl TransactionSteps for ExchangeTransaction {
 
     fn moved(&self) -> MoveProgress {
         match self.state {
-            ExchangeState::Checking(_) | ExchangeState::LookingAgain(..) | ExchangeState::Locking => MoveProgress::NotYet,
+            ExchangeState::Checking(_) | ExchangeState::LookingAgain(..) | ExchangeState::Locking => {
+                MoveProgress::NotYet
+            }
             ExchangeState::Unlocking(_) => MoveProgress::Never,
             ExchangeState::Exchanging => MoveProgress::Perhaps,
             ExchangeState::SettingOwners(at, _) | ExchangeState::Settling(_, at) => {

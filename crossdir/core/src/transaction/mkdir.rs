@@ -129,7 +129,9 @@ impl TransactionSteps for Mkdir {
 
     fn next(&mut self, outcome: StepOutcome) -> NextAction {
         match (&self.state, outcome) {
-            (MkdirState::Creating, StepOutcome::Linked { link, .. }) if InodeId(link.inode).is_directory() => {
+            (MkdirState::Creating, StepOutcome::Linked { link, .. })
+                if InodeId(link.inode).is_directory() =>
+            {
                 let directory = InodeId(link.inode);
                 if self.inodes(directory).contains(&self.parent.0) {
                     let answer = no_parent(self.parent);
@@ -139,7 +141,9 @@ impl TransactionSteps for Mkdir {
                 self.state = MkdirState::Linking(directory);
                 NextAction::Step(self.link(directory))
             }
-            (MkdirState::Creating, StepOutcome::Refused(error, message)) => NextAction::Finish(refused(error, message)),
+            (MkdirState::Creating, StepOutcome::Refused(error, message)) => {
+                NextAction::Finish(refused(error, message))
+            }
             (MkdirState::Linking(directory), StepOutcome::Linked { link, .. }) => {
                 let inodes = self.inodes(*directory);
                 let created_at = link.created_at;

@@ -131,7 +131,9 @@ pub(crate) fn steps_of(
     let shard = ShardId(begin.shard as u8);
     Some(match begin.op.clone()? {
         Intent::Mkdir(op) => Box::new(mkdir::Mkdir::new(transaction, mkdir::NewDirectories::One(op), shard)),
-        Intent::MkdirPath(op) => Box::new(mkdir::Mkdir::new(transaction, mkdir::NewDirectories::Path(op), shard)),
+        Intent::MkdirPath(op) => {
+            Box::new(mkdir::Mkdir::new(transaction, mkdir::NewDirectories::Path(op), shard))
+        }
         Intent::Rmdir(op) => Box::new(rmdir::Rmdir::new(transaction, op)),
         Intent::Move(op) => Box::new(move_inode::MoveTransaction::new(transaction, op)),
         Intent::Exchange(op) => Box::new(exchange::ExchangeTransaction::new(transaction, op)),

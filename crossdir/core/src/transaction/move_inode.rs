@@ -67,8 +67,8 @@ use pb::write_op::Op;
 
 use super::rmdir::{lock_directory, remove_directory, unlock_directory};
 use super::{
-    MoveProgress, NextAction, StepOutcome, StepRequest, TransactionSteps, impossible, lock_edge, other_name, refusal, refused, reply,
-    unlock_edge,
+    MoveProgress, NextAction, StepOutcome, StepRequest, TransactionSteps, impossible, lock_edge, other_name,
+    refusal, refused, reply, unlock_edge,
 };
 use crate::locks::{LockSet, Mode, Resource};
 use crate::moves::MoveClaim;
@@ -279,7 +279,9 @@ impl TransactionSteps for MoveTransaction {
                 let read = std::mem::take(read);
                 self.checked(read, Some(refused(error, message)))
             }
-            (MoveStep::Locking, StepOutcome::Refused(error, message)) => NextAction::Finish(refused(error, message)),
+            (MoveStep::Locking, StepOutcome::Refused(error, message)) => {
+                NextAction::Finish(refused(error, message))
+            }
             (MoveStep::Locking, StepOutcome::Done { .. } | StepOutcome::Linked { .. }) => {
                 let Some(replaced) = replaced else { return self.link() };
                 self.state = MoveStep::LockingReplaced;
@@ -307,13 +309,18 @@ impl TransactionSteps for MoveTransaction {
             }
             (&mut MoveStep::SettingOwner(moved_at), outcome) => {
                 let answer = match outcome {
-                    StepOutcome::Done { .. } | StepOutcome::Linked { .. } => moved(self.op.replaced_directory),
+                    StepOutcome::Done { .. } | StepOutcome::Linked { .. } => {
+                        moved(self.op.replaced_directory)
+                    }
                     // Continue, so that one edge is left and not two. fsck finds the wrong owner.
                     other => impossible(self.transaction, self.step(), &other),
                 };
                 self.answer_then_unlink(answer, moved_at)
             }
-            (MoveStep::Unlinking(answer, moved_at), StepOutcome::Done { .. } | StepOutcome::Linked { .. }) => {
+            (
+                MoveStep::Unlinking(answer, moved_at),
+                StepOutcome::Done { .. } | StepOutcome::Linked { .. },
+            ) => {
                 let Some(replaced) = replaced else { return NextAction::Finish(answer.clone()) };
                 self.state = MoveStep::RemovingReplaced(answer.clone(), *moved_at);
                 NextAction::Step(remove_directory(self.transaction, replaced))
@@ -328,9 +335,10 @@ impl TransactionSteps for MoveTransaction {
 
     fn moved(&self) -> MoveProgress {
         match self.state {
-            MoveStep::Checking(..) | MoveStep::LookingAgain(..) | MoveStep::Locking | MoveStep::LockingReplaced => {
-                MoveProgress::NotYet
-            }
+            MoveStep::Checking(..)
+            | MoveStep::LookingAgain(..)
+            | MoveStep::Locking
+            | MoveStep::LockingReplaced => MoveProgress::NotYet,
             MoveStep::UnlockingReplaced(_) | MoveStep::Unlocking(_) => MoveProgress::Never,
             MoveStep::Linking => MoveProgress::Perhaps,
             MoveStep::SettingOwner(at) | MoveStep::Unlinking(_, at) | MoveStep::RemovingReplaced(_, at) => {

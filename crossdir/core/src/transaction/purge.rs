@@ -53,7 +53,8 @@ enum PurgeState {
 
 impl Purge {
     pub(super) fn new(transaction: TransactionId, op: pb::PurgeInode) -> Self {
-        let state = if InodeId(op.target).is_directory() { PurgeState::Locking } else { PurgeState::PurgingEdge };
+        let state =
+            if InodeId(op.target).is_directory() { PurgeState::Locking } else { PurgeState::PurgingEdge };
         Purge { transaction, op, state }
     }
 
@@ -129,7 +130,9 @@ impl TransactionSteps for Purge {
                     Op::PurgeFile(pb::PurgeFile { transaction, file: self.op.target })
                 })
             }
-            (PurgeState::PurgingEdge, StepOutcome::Refused(error, message)) if self.target().is_directory() => {
+            (PurgeState::PurgingEdge, StepOutcome::Refused(error, message))
+                if self.target().is_directory() =>
+            {
                 self.state = PurgeState::Unlocking(refused(error, message));
                 self.on_target(Op::UnlockDirectory(pb::UnlockDirectory { transaction, directory }))
             }

@@ -111,7 +111,9 @@ impl TransactionSteps for Rmdir {
                 self.state = RmdirState::Unlinking;
                 NextAction::Step(self.unlink())
             }
-            (RmdirState::Locking, StepOutcome::Refused(error, message)) => NextAction::Finish(refused(error, message)),
+            (RmdirState::Locking, StepOutcome::Refused(error, message)) => {
+                NextAction::Finish(refused(error, message))
+            }
             (RmdirState::Unlinking, StepOutcome::Done { time } | StepOutcome::Linked { time, .. }) => {
                 let removed = pb::RmdirReply { died_at: time.0 };
                 let answer = reply(pb::crossdir_reply::Result::Rmdir(removed));

@@ -38,7 +38,9 @@ use std::collections::BTreeSet;
 use eggs_proto::{InodeId, ShardId, TransactionId, pb};
 use pb::write_op::Op;
 
-use super::{NextAction, StepOutcome, StepRequest, TransactionSteps, impossible, link_edge, other_name, refused, reply};
+use super::{
+    NextAction, StepOutcome, StepRequest, TransactionSteps, impossible, link_edge, other_name, refused, reply,
+};
 use crate::locks::{LockSet, Mode, Resource};
 
 #[derive(Debug)]
@@ -62,7 +64,11 @@ enum UndeleteState {
 
 impl Undelete {
     pub(super) fn new(transaction: TransactionId, op: pb::UndeleteInode) -> Self {
-        let state = if InodeId(op.target).is_directory() { UndeleteState::Reviving } else { UndeleteState::LockingDead };
+        let state = if InodeId(op.target).is_directory() {
+            UndeleteState::Reviving
+        } else {
+            UndeleteState::LockingDead
+        };
         Undelete { transaction, op, state }
     }
 
@@ -183,11 +189,16 @@ impl TransactionSteps for Undelete {
                 self.state = state;
                 NextAction::Step(request)
             }
-            (UndeleteState::Reviving, StepOutcome::Refused(error, message)) => NextAction::Finish(refused(error, message)),
-            (UndeleteState::Undeleting, StepOutcome::Linked { link, .. }) => self.end(undeleted(link.created_at), true),
-            (UndeleteState::Undeleting | UndeleteState::LockingDead, StepOutcome::Refused(error, message)) => {
-                self.end(refused(error, message), false)
+            (UndeleteState::Reviving, StepOutcome::Refused(error, message)) => {
+                NextAction::Finish(refused(error, message))
             }
+            (UndeleteState::Undeleting, StepOutcome::Linked { link, .. }) => {
+                self.end(undeleted(link.created_at), true)
+            }
+            (
+                UndeleteState::Undeleting | UndeleteState::LockingDead,
+                StepOutcome::Refused(error, message),
+            ) => self.end(refused(error, message), false),
             (UndeleteState::LockingDead, StepOutcome::Done { .. } | StepOutcome::Linked { .. }) => {
                 self.state = UndeleteState::Linking;
                 NextAction::Step(self.link())
@@ -200,9 +211,10 @@ impl TransactionSteps for Undelete {
                 self.state = UndeleteState::Freeing(refused(error, message), false);
                 NextAction::Step(self.free(false))
             }
-            (UndeleteState::Freeing(answer, lives), StepOutcome::Done { .. } | StepOutcome::Linked { .. }) => {
-                self.end(answer.clone(), *lives)
-            }
+            (
+                UndeleteState::Freeing(answer, lives),
+                StepOutcome::Done { .. } | StepOutcome::Linked { .. },
+            ) => self.end(answer.clone(), *lives),
             (
                 UndeleteState::Unlocking(answer) | UndeleteState::Removing(answer),
                 StepOutcome::Done { .. } | StepOutcome::Linked { .. },

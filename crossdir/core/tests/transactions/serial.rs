@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::world::model::Model;
 use crate::world::{
-    Rng, FaultRates, World, code, exchange, made, mkdir, mkdir_path, purge, put_small, rename, rmdir, tables,
+    FaultRates, Rng, World, code, exchange, made, mkdir, mkdir_path, purge, put_small, rename, rmdir, tables,
     undelete, unlink,
 };
 use bytes::Bytes;

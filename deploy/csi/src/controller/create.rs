@@ -18,8 +18,10 @@ use tonic::Code;
 
 use super::error::{CallError, Result};
 use super::names::ResourceName;
-use super::plan::{VolumeClaim, Content, Parameters, SizeRange, only_reads};
-use super::records::{VolumeOrigin, OriginSnapshot, VolumesRoot, VolumeStage, StoredRecord, VolumeRecord, cluster_path};
+use super::plan::{Content, Parameters, SizeRange, VolumeClaim, only_reads};
+use super::records::{
+    OriginSnapshot, StoredRecord, VolumeOrigin, VolumeRecord, VolumeStage, VolumesRoot, cluster_path,
+};
 use super::{Controller, logins, snapshots, volumes};
 use crate::pb;
 use crate::volume::WRITABLE;
@@ -87,8 +89,14 @@ impl Controller {
             }
         };
         let bytes = range.of_new(source_bytes)?;
-        let record =
-            VolumeRecord { stage: VolumeStage::Filling, bytes, claim, origin, directory: None, is_view: false };
+        let record = VolumeRecord {
+            stage: VolumeStage::Filling,
+            bytes,
+            claim,
+            origin,
+            directory: None,
+            is_view: false,
+        };
         let mut volume = StoredRecord::new(name.volume_id(), record);
         root.save(&mut volume).await?;
         Ok(volume)
@@ -96,7 +104,12 @@ impl Controller {
 
     /// Runs the remaining creation steps. For a volume that is already ready, this restores a lost user,
     /// Secret or grant.
-    async fn finish_volume(&self, root: &VolumesRoot, name: &ResourceName, volume: &mut StoredRecord<VolumeRecord>) -> Result {
+    async fn finish_volume(
+        &self,
+        root: &VolumesRoot,
+        name: &ResourceName,
+        volume: &mut StoredRecord<VolumeRecord>,
+    ) -> Result {
         self.ensure_login(&root.client, name).await?;
         if volume.record.stage == VolumeStage::Filling {
             volume.record.is_view = self.try_view(root, name, &volume.record).await?;
@@ -140,7 +153,8 @@ impl Controller {
             return Ok(true);
         }
         let _references = self.hold_references().await?;
-        let is_ready = root.volume(&source).await?.is_some_and(|source| source.record.stage == VolumeStage::Ready);
+        let is_ready =
+            root.volume(&source).await?.is_some_and(|source| source.record.stage == VolumeStage::Ready);
         if !is_ready || root.inode_of(&source).await? != Some(InodeId(origin.directory)) {
             return Ok(false);
         }
@@ -176,7 +190,10 @@ impl Controller {
 }
 
 /// Returns the volume with this name. If it was just deleted, waits briefly for it to disappear.
-async fn after_deletion(root: &VolumesRoot, name: &ResourceName) -> Result<Option<StoredRecord<VolumeRecord>>> {
+async fn after_deletion(
+    root: &VolumesRoot,
+    name: &ResourceName,
+) -> Result<Option<StoredRecord<VolumeRecord>>> {
     const WAIT_MAX: Duration = Duration::from_secs(5);
     let began = Instant::now();
     loop {
@@ -202,15 +219,23 @@ async fn find_origin(root: &VolumesRoot, content: &Content) -> Result<(VolumeOri
             let instant = snapshots::find_pin(root, &name.snapshot_pin(), record.directory).await?;
             let instant = instant.ok_or_else(|| CallError::not_found(id))?.0;
             let snapshot = Some(OriginSnapshot { id: id.clone(), instant });
-            let origin =
-                VolumeOrigin { path: record.path, directory: record.directory, volume: record.volume, snapshot };
+            let origin = VolumeOrigin {
+                path: record.path,
+                directory: record.directory,
+                volume: record.volume,
+                snapshot,
+            };
             Ok((origin, record.bytes))
         }
     }
 }
 
 /// Creates the volume's directory, and stores its inode in the record.
-async fn make_directory(root: &VolumesRoot, name: &ResourceName, volume: &mut StoredRecord<VolumeRecord>) -> Result {
+async fn make_directory(
+    root: &VolumesRoot,
+    name: &ResourceName,
+    volume: &mut StoredRecord<VolumeRecord>,
+) -> Result {
     let inode = match root.inode_of(name).await? {
         Some(inode) if volume.record.directory == Some(inode.0) => return Ok(()),
         // An earlier attempt created the directory, but stopped before writing the record.

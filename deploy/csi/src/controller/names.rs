@@ -26,7 +26,8 @@ impl ResourceName {
             let why = format!("a name has 1 to {REQUESTED_BYTES_MAX} bytes, and no control characters");
             return Err(CallError::invalid(why));
         }
-        let hashed = || ResourceName(format!("hashed-{}", &blake3::hash(text.as_bytes()).to_hex()[..HASH_DIGITS]));
+        let hashed =
+            || ResourceName(format!("hashed-{}", &blake3::hash(text.as_bytes()).to_hex()[..HASH_DIGITS]));
         Ok(ResourceName::plain(text).unwrap_or_else(hashed))
     }
 
@@ -37,7 +38,8 @@ impl ResourceName {
                 && label.ends_with(is_plain)
                 && label.chars().all(|c| is_plain(c) || c == '-')
         };
-        (text.len() <= PLAIN_BYTES_MAX && text.split('.').all(is_label)).then(|| ResourceName(text.to_owned()))
+        (text.len() <= PLAIN_BYTES_MAX && text.split('.').all(is_label))
+            .then(|| ResourceName(text.to_owned()))
     }
 
     pub fn of_volume(id: &str) -> Option<ResourceName> {

@@ -69,8 +69,9 @@ impl Parameters {
                 "history" => {
                     // Kubernetes writes sizes like `10Gi`.
                     let bytes = sizes::typed(value.strip_suffix('i').unwrap_or(value));
-                    parameters.history =
-                        Some(HistoryLimit::Bytes(bytes.map_err(|_| wrong("a size such as 10Gi, or unlimited"))?));
+                    parameters.history = Some(HistoryLimit::Bytes(
+                        bytes.map_err(|_| wrong("a size such as 10Gi, or unlimited"))?,
+                    ));
                 }
                 "keep" if value == "0" => parameters.keep = Some(Duration::ZERO),
                 "keep" => {
@@ -360,7 +361,8 @@ mod tests {
     #[test]
     fn a_token_outlives_its_entry() {
         let page = |token, entries, ids: &[&'static str]| {
-            PageRequest::parse(token, entries, |id| id.len() == 1).map(|page| page.of(ids.iter().copied(), |id| id))
+            PageRequest::parse(token, entries, |id| id.len() == 1)
+                .map(|page| page.of(ids.iter().copied(), |id| id))
         };
         assert_eq!(page("", 2, &["a", "b", "c", "d"]), Ok((vec!["a", "b"], "c".to_owned())));
         assert_eq!(page("c", 0, &["a", "b", "d"]), Ok((vec!["d"], String::new())));

@@ -61,7 +61,8 @@ pub(super) struct OriginSnapshot {
 impl VolumeRecord {
     /// Whether the snapshot with this id must stay for the volume, even if Kubernetes has deleted it.
     pub fn needs_snapshot(&self, id: &str) -> bool {
-        let still_reads = self.stage == VolumeStage::Filling || (self.is_view && self.stage != VolumeStage::Deleted);
+        let still_reads =
+            self.stage == VolumeStage::Filling || (self.is_view && self.stage != VolumeStage::Deleted);
         still_reads && self.origin_snapshot().is_some_and(|snapshot| snapshot.id == id)
     }
 

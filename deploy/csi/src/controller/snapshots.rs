@@ -10,7 +10,7 @@ use tonic::Code;
 use super::error::{CallError, Result, unless_missing};
 use super::names::{ResourceName, VolumeId};
 use super::plan::{self, PageRequest, signed};
-use super::records::{VolumesRoot, SnapshotRecord, StoredRecord, VolumeRecord};
+use super::records::{SnapshotRecord, StoredRecord, VolumeRecord, VolumesRoot};
 use super::{Controller, volumes};
 use crate::pb;
 
@@ -49,7 +49,9 @@ impl Controller {
                 // Clean up, because Kubernetes assumes that the snapshot was never created and will not
                 // delete it.
                 Err(error) => {
-                    self.mark_snapshot_deleted(&root, &name, snapshot).await.map_err(CallError::unfinished)?;
+                    self.mark_snapshot_deleted(&root, &name, snapshot)
+                        .await
+                        .map_err(CallError::unfinished)?;
                     return Err(error);
                 }
             }
@@ -61,7 +63,13 @@ impl Controller {
 
     /// Finds or creates a cluster snapshot of the directory of the volume with the ID `volume`, and returns
     /// its instant. Fails with `NotFound` if the sweeper may have started to empty the volume.
-    pub(super) async fn pin(&self, root: &VolumesRoot, pin: &str, volume: &str, directory: u64) -> Result<Time> {
+    pub(super) async fn pin(
+        &self,
+        root: &VolumesRoot,
+        pin: &str,
+        volume: &str,
+        directory: u64,
+    ) -> Result<Time> {
         if let Some(instant) = find_pin(root, pin, directory).await? {
             return Ok(instant);
         }
@@ -127,8 +135,9 @@ impl Controller {
         &self,
         request: pb::ListSnapshotsRequest,
     ) -> Result<pb::ListSnapshotsResponse> {
-        let page =
-            PageRequest::parse(&request.starting_token, request.max_entries, |id| ResourceName::of_snapshot(id).is_some())?;
+        let page = PageRequest::parse(&request.starting_token, request.max_entries, |id| {
+            ResourceName::of_snapshot(id).is_some()
+        })?;
         let all = self.root().await?.snapshots().await?;
         let fits = |wanted: &str, id: &str| wanted.is_empty() || wanted == id;
         let wanted = all.iter().filter_map(|(_, snapshot)| describe(snapshot)).filter(|snapshot| {
@@ -143,7 +152,11 @@ impl Controller {
     }
 }
 
-async fn begin_snapshot(root: &VolumesRoot, name: &ResourceName, volume: &str) -> Result<StoredRecord<SnapshotRecord>> {
+async fn begin_snapshot(
+    root: &VolumesRoot,
+    name: &ResourceName,
+    volume: &str,
+) -> Result<StoredRecord<SnapshotRecord>> {
     let (source, bytes) = volumes::find_source(root, volume).await?;
     if let Some(shown) = source.snapshot {
         return Err(CallError::invalid(format!("{volume} shows {}: use that snapshot", shown.id)));
@@ -182,7 +195,11 @@ pub(super) async fn find_pin(root: &VolumesRoot, pin: &str, directory: u64) -> R
     Ok(found.map(|snapshot| snapshot.instant))
 }
 
-pub(super) async fn remove_snapshot(root: &VolumesRoot, name: &ResourceName, snapshot: &StoredRecord<SnapshotRecord>) -> Result {
+pub(super) async fn remove_snapshot(
+    root: &VolumesRoot,
+    name: &ResourceName,
+    snapshot: &StoredRecord<SnapshotRecord>,
+) -> Result {
     remove_pin(root, &name.snapshot_pin(), snapshot.record.directory).await?;
     root.forget(snapshot).await?;
     tracing::info!(id = snapshot.id, "deleted a snapshot");
@@ -190,7 +207,11 @@ pub(super) async fn remove_snapshot(root: &VolumesRoot, name: &ResourceName, sna
 }
 
 /// Removes the temporary cluster snapshot that a volume clone may have.
-pub(super) async fn remove_clone_pin(root: &VolumesRoot, name: &ResourceName, volume: &VolumeRecord) -> Result {
+pub(super) async fn remove_clone_pin(
+    root: &VolumesRoot,
+    name: &ResourceName,
+    volume: &VolumeRecord,
+) -> Result {
     match &volume.origin {
         Some(origin) if origin.snapshot.is_none() => {
             remove_pin(root, &name.clone_pin(), origin.directory).await

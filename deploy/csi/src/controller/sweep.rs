@@ -10,7 +10,7 @@ use eggs_trees::{RemoveOptions, Trees};
 
 use super::error::{Result, unless_missing};
 use super::names::ResourceName;
-use super::records::{VolumesRoot, VolumeStage, StoredRecord, VolumeRecord, cluster_path};
+use super::records::{StoredRecord, VolumeRecord, VolumeStage, VolumesRoot, cluster_path};
 use super::{Controller, create, snapshots};
 
 /// The pause after a round that has failed. It doubles up to `PAUSE_MAX`.
@@ -50,7 +50,8 @@ impl Controller {
                 outcome = outcome.and(snapshots::remove_snapshot(&root, name, snapshot).await);
             }
         }
-        for (name, volume) in volumes.iter().filter(|(_, volume)| volume.record.stage == VolumeStage::Deleted) {
+        for (name, volume) in volumes.iter().filter(|(_, volume)| volume.record.stage == VolumeStage::Deleted)
+        {
             outcome = outcome.and(self.remove_volume(&root, name, volume).await);
         }
         outcome

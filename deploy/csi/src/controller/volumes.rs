@@ -11,13 +11,18 @@ use super::Controller;
 use super::error::{CallError, Result, unless_missing};
 use super::names::{ResourceName, VolumeId};
 use super::plan::{self, HistoryLimit, PageRequest, Parameters, SizeRange, signed};
-use super::records::{VolumeOrigin, VolumesRoot, VolumeStage, StoredRecord, VolumeRecord};
+use super::records::{StoredRecord, VolumeOrigin, VolumeRecord, VolumeStage, VolumesRoot};
 use crate::pb;
 use crate::pb::validate_volume_capabilities_response::Confirmed;
-use crate::volume::{AT, PATH, SECRET, VolumeMountSource, VolumeAccess};
+use crate::volume::{AT, PATH, SECRET, VolumeAccess, VolumeMountSource};
 
 impl Controller {
-    pub(super) fn describe(&self, root: &VolumesRoot, name: &ResourceName, volume: &VolumeRecord) -> pb::Volume {
+    pub(super) fn describe(
+        &self,
+        root: &VolumesRoot,
+        name: &ResourceName,
+        volume: &VolumeRecord,
+    ) -> pb::Volume {
         let path = volume.viewed().map_or_else(|| root.path_of(name), |origin| origin.path.clone());
         let mut context =
             HashMap::from([(PATH.to_owned(), path), (SECRET.to_owned(), self.secrets.place(name))]);
@@ -148,8 +153,9 @@ impl Controller {
         &self,
         request: pb::ListVolumesRequest,
     ) -> Result<pb::ListVolumesResponse> {
-        let page =
-            PageRequest::parse(&request.starting_token, request.max_entries, |id| ResourceName::of_volume(id).is_some())?;
+        let page = PageRequest::parse(&request.starting_token, request.max_entries, |id| {
+            ResourceName::of_volume(id).is_some()
+        })?;
         let root = self.root().await?;
         let all = root.volumes().await?;
         let ready = all.iter().filter(|(_, volume)| volume.record.stage == VolumeStage::Ready);

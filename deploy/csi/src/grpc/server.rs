@@ -217,7 +217,8 @@ mod tests {
     const SETTINGS: u8 = 4;
 
     fn start(socket: &Path) {
-        let routes = GrpcRoutes::default().with("/s/Echo", &Arc::new(()), |_, text: String| async { Ok(text) });
+        let routes =
+            GrpcRoutes::default().with("/s/Echo", &Arc::new(()), |_, text: String| async { Ok(text) });
         tokio::spawn(serve(bind(socket).unwrap(), routes, CancellationToken::new()));
     }
 

@@ -111,14 +111,18 @@ impl RunningVolumeMount {
 impl Mounter {
     fn can_exit(&self, deadline: Instant) -> bool {
         let has_stored = self.running.values().all(|running| running.task.is_finished());
-        has_stored && (Instant::now() >= deadline || !self.running.values().any(RunningVolumeMount::is_only_holder))
+        has_stored
+            && (Instant::now() >= deadline || !self.running.values().any(RunningVolumeMount::is_only_holder))
     }
 
     async fn answer(&mut self, stream: &UnixStream) -> io::Result<()> {
         let (key, descriptors) = tokio::time::timeout(EXCHANGE_TIMEOUT, link::receive(stream)).await??;
         let folder = self.state.of_key(&key).ok_or_else(|| io::Error::other("it names no volume"))?;
-        let progress =
-            if self.stop.is_cancelled() { VolumeMountStatus::Leaving } else { self.follow(folder, descriptors) };
+        let progress = if self.stop.is_cancelled() {
+            VolumeMountStatus::Leaving
+        } else {
+            self.follow(folder, descriptors)
+        };
         let answer = serde_json::to_string(&progress)?;
         let Some(running) = self.running.get_mut(&key) else {
             return link::send(stream, &answer, &HeldConnection::default());
@@ -158,7 +162,8 @@ impl Mounter {
         let key = folder.key.clone();
         let held = HeldConnection::default();
         held.adopt(descriptors, &folder.mountpoint());
-        let volume = Arc::new(MountedVolume { folder, held, stop: self.stop.child_token(), reason: Arc::default() });
+        let volume =
+            Arc::new(MountedVolume { folder, held, stop: self.stop.child_token(), reason: Arc::default() });
         let task = tokio::spawn(Arc::clone(&volume).run(Arc::clone(&self.args)));
         self.running.insert(key, RunningVolumeMount { volume, task, is_handed_over: false });
     }

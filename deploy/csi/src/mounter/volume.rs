@@ -61,7 +61,13 @@ impl MountedVolume {
         Ok(())
     }
 
-    fn command(&self, program: &Path, args: &Args, record: &StagedVolumeRecord, log: &PipeWriter) -> io::Result<Command> {
+    fn command(
+        &self,
+        program: &Path,
+        args: &Args,
+        record: &StagedVolumeRecord,
+        log: &PipeWriter,
+    ) -> io::Result<Command> {
         let mut command = Command::new(program);
         command.args(["mount", "--process=kept", "--allow-other"]);
         command.arg("--cache-dir").arg(&args.cache_dir);

@@ -8,7 +8,7 @@ use tonic::Status;
 
 use super::state::StagedVolumeRecord;
 use crate::pb;
-use crate::volume::{LOGIN, VolumeMountSource, VolumeAccess, WRITABLE, is_plain_path};
+use crate::volume::{LOGIN, VolumeAccess, VolumeMountSource, WRITABLE, is_plain_path};
 
 /// Mount options that are passed to `eggsctl mount` as flags. Its other flags are excluded because they refer
 /// to the mounter's files or ports.
@@ -34,8 +34,9 @@ pub(super) fn usage<'a>(
     capability: Option<&'a pb::VolumeCapability>,
     context: &HashMap<String, String>,
 ) -> Result<VolumeAccess<'a>, Status> {
-    let usage =
-        VolumeAccess::of(capability.ok_or_else(|| Status::invalid_argument("the volume capability is missing"))?)?;
+    let usage = VolumeAccess::of(
+        capability.ok_or_else(|| Status::invalid_argument("the volume capability is missing"))?,
+    )?;
     let has_option = options(&usage).any(|option| option == "ro");
     let is_writable = context.get(WRITABLE).is_some_and(|value| value == "true");
     Ok(VolumeAccess { is_read_only: (usage.is_read_only && !is_writable) || has_option, ..usage })

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use super::binds;
-use super::state::{Folder, StagedVolumeRecord, StateDir, PodPublishTarget};
+use super::state::{Folder, PodPublishTarget, StagedVolumeRecord, StateDir};
 use crate::mounter::link::{self, VolumeMountStatus};
 
 /// How long a call waits for the mounter, for the mount, or for another call. The kubelet then retries the
@@ -59,7 +59,9 @@ pub(super) fn obstacle(progress: &io::Result<VolumeMountStatus>) -> Option<Strin
             "the mount is starting, or waits for the cluster".to_owned()
         }
         Ok(VolumeMountStatus::Starting(reason)) => format!("cannot mount: {reason}"),
-        Ok(VolumeMountStatus::Storing | VolumeMountStatus::Gone) => "the former mount of the volume is ending".to_owned(),
+        Ok(VolumeMountStatus::Storing | VolumeMountStatus::Gone) => {
+            "the former mount of the volume is ending".to_owned()
+        }
         Ok(VolumeMountStatus::Leaving) => "the mounter of this node is restarting".to_owned(),
         Err(error) => format!("the mounter of this node does not answer: {error}"),
     })
@@ -128,8 +130,9 @@ impl NodeVolume {
     pub async fn stage(&self, wanted: StagedVolumeRecord, login: Login) -> Result<(), Status> {
         let _turn = self.take_turn().await?;
         let former = self.record()?;
-        let is_same =
-            former.clone().is_some_and(|former| StagedVolumeRecord { targets: BTreeMap::new(), ..former } == wanted);
+        let is_same = former
+            .clone()
+            .is_some_and(|former| StagedVolumeRecord { targets: BTreeMap::new(), ..former } == wanted);
         if former.is_some() && !is_same {
             if binds::ours_at(&self.folder.mountpoint()).map_err(failed)?.is_some() {
                 return Err(Status::already_exists(

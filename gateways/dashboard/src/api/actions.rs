@@ -73,12 +73,18 @@ impl Verb {
     }
 }
 
-async fn preview(caller: DashboardCaller, Params(action): Params<ClusterAction>) -> Result<Json<ActionPreview>> {
+async fn preview(
+    caller: DashboardCaller,
+    Params(action): Params<ClusterAction>,
+) -> Result<Json<ActionPreview>> {
     caller.who.need(Role::Reader, "looking at the cluster")?;
     Ok(Json(compute_preview(&caller, &action).await?.0))
 }
 
-async fn act(caller: DashboardCaller, JsonBody(ActionRequest { action, accepted_warning }): JsonBody<ActionRequest>) -> Result<Json<DoneResponse>> {
+async fn act(
+    caller: DashboardCaller,
+    JsonBody(ActionRequest { action, accepted_warning }): JsonBody<ActionRequest>,
+) -> Result<Json<DoneResponse>> {
     caller.who.need(Role::Admin, "changing the cluster")?;
     let (effect, map) = compute_preview(&caller, &action).await?;
     let client = &caller.client;
@@ -96,8 +102,13 @@ async fn act(caller: DashboardCaller, JsonBody(ActionRequest { action, accepted_
     Ok(DONE)
 }
 
-async fn compute_preview(caller: &DashboardCaller, action: &ClusterAction) -> Result<(ActionPreview, ClusterMapReply)> {
-    let map = eggs_report::heard_map(&caller.client).await.map_err(|error| ApiErrorCode::Unavailable.with(error))?;
+async fn compute_preview(
+    caller: &DashboardCaller,
+    action: &ClusterAction,
+) -> Result<(ActionPreview, ClusterMapReply)> {
+    let map = eggs_report::heard_map(&caller.client)
+        .await
+        .map_err(|error| ApiErrorCode::Unavailable.with(error))?;
     let policies = eggs_report::root_policies(&caller.client, &map).await;
     Ok((effect(&map, &policies, action)?, map))
 }
@@ -190,7 +201,12 @@ fn of_host(after: &mut ClusterMapReply, host: &str, drains: bool) -> Result<Acti
     if !drains {
         let effects = vec![format!("{host} gets replicas of metadata again, and its disks take new blocks.")];
         let title = format!("Put {host} back into use");
-        return Ok(ActionPreview { title, effects, command: command + " --undo", ..ActionPreview::default() });
+        return Ok(ActionPreview {
+            title,
+            effects,
+            command: command + " --undo",
+            ..ActionPreview::default()
+        });
     }
     let left = LeftOnHost::of(after, host);
     let own = after.block_services.iter().filter(|info| disks::is_on(info, host));
@@ -203,7 +219,8 @@ fn of_host(after: &mut ClusterMapReply, host: &str, drains: bool) -> Result<Acti
         ),
         format!("Its disks take no new blocks. They keep their {} until you drain them, too.", bytes(used)),
     ];
-    let mut effect = ActionPreview { title: format!("Drain {host}"), effects, command, ..ActionPreview::default() };
+    let mut effect =
+        ActionPreview { title: format!("Drain {host}"), effects, command, ..ActionPreview::default() };
     if left.stuck > 0 {
         effect.warn(&format!(
             "No other host can take {}, so the drain waits until you add one.",
@@ -213,7 +230,12 @@ fn of_host(after: &mut ClusterMapReply, host: &str, drains: bool) -> Result<Acti
     Ok(effect)
 }
 
-fn of_disk(map: &ClusterMapReply, after: &ClusterMapReply, disk: &BlockServiceInfo, verb: Verb) -> ActionPreview {
+fn of_disk(
+    map: &ClusterMapReply,
+    after: &ClusterMapReply,
+    disk: &BlockServiceInfo,
+    verb: Verb,
+) -> ActionPreview {
     let id = BlockServiceId(disk.id);
     let name = place(disk);
     let used = bytes(disk.used_bytes);

@@ -154,9 +154,11 @@ fn judge(map: &ClusterMapReply, trouble: Option<&str>, found: &[Finding]) -> (Sa
                 let detail = format!("{} still counting", count(shards.into(), "shard is", "shards are"));
                 (SafetyVerdict::Unknown, "checking what you can lose".to_owned(), detail)
             }
-            Err(Unknown::Upgrade) => {
-                (SafetyVerdict::Unknown, "it is not known yet what you can lose".to_owned(), safety.to_string())
-            }
+            Err(Unknown::Upgrade) => (
+                SafetyVerdict::Unknown,
+                "it is not known yet what you can lose".to_owned(),
+                safety.to_string(),
+            ),
             Ok(Spare { disks: Some(0), .. }) if lacks_blocks(map) => {
                 (SafetyVerdict::AtRisk, "some files may be at risk".to_owned(), can_lose)
             }
@@ -192,7 +194,11 @@ fn all_readable(
     let devices = safety.devices.as_ref();
     let outcome = devices.and_then(Devices::outcome);
     if devices.is_some_and(|devices| devices.has_everything) {
-        return (SafetyVerdict::Readable, "all files are readable, on one device", outcome.unwrap_or(can_lose));
+        return (
+            SafetyVerdict::Readable,
+            "all files are readable, on one device",
+            outcome.unwrap_or(can_lose),
+        );
     }
     if spare.hosts > 0
         && devices.is_some_and(|devices| devices.spare != Some(0) && devices.metadata_spare > 0)
@@ -304,7 +310,10 @@ mod tests {
         assert_eq!(judge(&map, None, &[]).1, "All files are readable.");
         map.block_services.iter_mut().for_each(|disk| disk.device = 1);
         let (verdict, headline, detail) = judge(&map, None, &[]);
-        assert_eq!((verdict, &*headline), (SafetyVerdict::Readable, "All files are readable, on one device."));
+        assert_eq!(
+            (verdict, &*headline),
+            (SafetyVerdict::Readable, "All files are readable, on one device.")
+        );
         assert_eq!(json!(verdict), "safe", "as in 0.4.0");
         assert!(detail.starts_with("All 12 disks and the metadata are on one device"), "{detail}");
     }

@@ -122,7 +122,10 @@ impl Refusals {
     }
 }
 
-async fn make_directory(caller: DashboardCaller, JsonBody(new): JsonBody<NewDirectory>) -> Result<Json<DoneResponse>> {
+async fn make_directory(
+    caller: DashboardCaller,
+    JsonBody(new): JsonBody<NewDirectory>,
+) -> Result<Json<DoneResponse>> {
     caller.who.need_anywhere(Role::Writer, "making a directory")?;
     if new.parents {
         let (uid, gid) = new_owner(&caller, &new.path).await?;

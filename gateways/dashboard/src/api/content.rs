@@ -55,7 +55,10 @@ impl Default for TransferBudgets {
         TransferBudgets {
             // A download waits only for other reads from the cluster, and those have deadlines.
             downloads: HttpTransferBudget::new(DOWNLOADS_MIB, Duration::MAX),
-            large_uploads: HttpTransferBudget::new(eggs_daemon::memory::scaled(LARGE_UPLOADS_MIB) as u32, WAIT_MAX),
+            large_uploads: HttpTransferBudget::new(
+                eggs_daemon::memory::scaled(LARGE_UPLOADS_MIB) as u32,
+                WAIT_MAX,
+            ),
             small_uploads: HttpTransferBudget::new(SMALL_UPLOADS_MIB, WAIT_MAX),
         }
     }
@@ -150,7 +153,11 @@ pub(crate) fn disposition(manner: &str, name: &[u8]) -> String {
 
 /// Aborts an anonymous download when the cluster is closed. This needs its own check, because the body
 /// outlives the request's guard.
-pub(super) fn while_let_in(chunks: Chunks, state: Arc<DashboardState>, caller: DashboardCaller) -> Chunks<Error> {
+pub(super) fn while_let_in(
+    chunks: Chunks,
+    state: Arc<DashboardState>,
+    caller: DashboardCaller,
+) -> Chunks<Error> {
     let checked = stream::try_unfold((chunks, state, caller), |(mut chunks, state, caller)| async move {
         let next = caller.who.while_let_in(&state.secret, chunks.next()).await?;
         let Some(bytes) = next.transpose()? else { return Ok(None) };
@@ -201,7 +208,9 @@ async fn upload(
     let body = RequestBody::of(request);
     // `openapi.yaml` promises this refusal.
     if body.length().is_none() && version >= Version::HTTP_2 {
-        return Err(ApiErrorCode::LengthRequired.with("over HTTP/2, an upload needs the header Content-Length"));
+        return Err(
+            ApiErrorCode::LengthRequired.with("over HTTP/2, an upload needs the header Content-Length")
+        );
     }
     let budget = state.api.transfers.for_upload(body.length());
     let parent = caller.client.directory(path.0.parent()).await?;

@@ -17,7 +17,7 @@ use super::surveys::SurveyPermit;
 use super::{Params, Routes, kind_of};
 use crate::caller::DashboardCaller;
 use crate::error::{ApiErrorCode, Result};
-use crate::text::{Instant, EncodedName, Path};
+use crate::text::{EncodedName, Instant, Path};
 
 const LIMIT: usize = 500;
 const LIMIT_MAX: usize = 5000;
@@ -85,7 +85,8 @@ async fn diff(
         .into_iter()
         .enumerate()
         .map(|(n, difference)| row(client, difference, from.0, n < WITH_LOGIN_MAX));
-    let changes: Vec<Value> = stream::iter(rows.collect::<Vec<_>>()).buffered(CONCURRENT_LOGIN_LOOKUPS).collect().await;
+    let changes: Vec<Value> =
+        stream::iter(rows.collect::<Vec<_>>()).buffered(CONCURRENT_LOGIN_LOOKUPS).collect().await;
     Ok(Json(
         json!({ "from": from, "to": to.unwrap_or(Instant(client.now())), "changes": changes, "more": more }),
     ))

@@ -25,7 +25,7 @@ use super::content::preview;
 use super::{Params, Routes, kind_of};
 use crate::caller::DashboardCaller;
 use crate::error::{ApiErrorCode, Result};
-use crate::text::{Instant, EncodedName, Path};
+use crate::text::{EncodedName, Instant, Path};
 
 const LIMIT: usize = 200;
 const LIMIT_MAX: usize = 1000;
@@ -183,12 +183,15 @@ impl ListedDirectory<'_> {
         let after = &self.query.after.0;
         let is_sortable = after.is_empty() || sorted::is_cursor(after);
         let Some(by) = self.query.sort.filter(|_| is_sortable) else { return Ok(None) };
-        let SelectedEntries { entries: mut all, next, at, .. } = self.read(Bytes::new(), sorted::NAMES_MAX).await?;
+        let SelectedEntries { entries: mut all, next, at, .. } =
+            self.read(Bytes::new(), sorted::NAMES_MAX).await?;
         match next {
             None => {}
             Some(_) if after.is_empty() => return Ok(None),
             Some(_) => {
-                return Err(ApiErrorCode::Refused.with("the directory has grown too large to sort: load it again"));
+                return Err(
+                    ApiErrorCode::Refused.with("the directory has grown too large to sort: load it again")
+                );
             }
         }
         let total = Some(all.len());
@@ -196,7 +199,8 @@ impl ListedDirectory<'_> {
         if by != Sort::Name {
             self.add_attributes(&mut all).await?;
         }
-        let (mut entries, next) = ListingOrder { by, descending: self.query.descending }.page(all, after, limit)?;
+        let (mut entries, next) =
+            ListingOrder { by, descending: self.query.descending }.page(all, after, limit)?;
         self.add_attributes(&mut entries).await?;
         Ok(Some(SelectedEntries { entries, next, at, total, directories }))
     }
@@ -250,7 +254,12 @@ fn slim(entry: Entry) -> Entry {
     Entry { name: Bytes::copy_from_slice(&entry.name), metadata, ..entry }
 }
 
-async fn living(view: &View, directory: InodeId, options: ListOptions, limit: usize) -> Result<EntriesByName> {
+async fn living(
+    view: &View,
+    directory: InodeId,
+    options: ListOptions,
+    limit: usize,
+) -> Result<EntriesByName> {
     let mut listing = view.list_inode(directory, options).without_asking_others();
     let mut page = EntriesByName::default();
     while page.entries.len() < limit

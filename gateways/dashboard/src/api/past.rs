@@ -108,7 +108,11 @@ async fn timeline(
 }
 
 /// Returns when the entries of one map were added and removed, and whether the list is complete.
-async fn changes(client: &Client, directory: InodeId, dead: bool) -> Result<(Vec<(Time, TimelineChange)>, bool)> {
+async fn changes(
+    client: &Client,
+    directory: InodeId,
+    dead: bool,
+) -> Result<(Vec<(Time, TimelineChange)>, bool)> {
     let listing = client.list_inode(directory, ListOptions { dead, ..ListOptions::default() });
     let mut listing = listing.without_asking_about_moves();
     let mut changes = Vec::new();
@@ -202,7 +206,10 @@ async fn snapshots(caller: DashboardCaller, Params(query): Params<SnapshotsQuery
     Ok(Json(json!({ "snapshots": json_snapshots(&all), "now": Instant(client.now()) })))
 }
 
-async fn remove_snapshot(caller: DashboardCaller, Params(old): Params<OldSnapshot>) -> Result<Json<DoneResponse>> {
+async fn remove_snapshot(
+    caller: DashboardCaller,
+    Params(old): Params<OldSnapshot>,
+) -> Result<Json<DoneResponse>> {
     caller.who.need_anywhere(Role::Writer, "removing a snapshot")?;
     Trees::new(&caller.client).remove_snapshot(&old.name, &SnapshotOf::Inode(old.inode.0)).await?;
     Ok(DONE)

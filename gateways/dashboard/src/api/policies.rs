@@ -42,7 +42,11 @@ async fn show(caller: DashboardCaller, Params(query): Params<PoliciesQuery>) -> 
 
 /// Changes policies. This takes a [`SurveyPermit`], because changing the history retention estimates how much will
 /// be deleted.
-async fn change(caller: DashboardCaller, _survey: SurveyPermit, JsonBody(typed): JsonBody<PolicyChangeRequest>) -> Result<Json<Value>> {
+async fn change(
+    caller: DashboardCaller,
+    _survey: SurveyPermit,
+    JsonBody(typed): JsonBody<PolicyChangeRequest>,
+) -> Result<Json<Value>> {
     caller.who.need_anywhere(Role::Writer, "changing a policy")?;
     let mut change = PolicyChange::new().at_once(typed.at_once);
     for setting in &typed.set {

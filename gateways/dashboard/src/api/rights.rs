@@ -17,7 +17,7 @@ use super::{DONE, DoneResponse, JsonBody, Params, Routes};
 use crate::DashboardState;
 use crate::caller::DashboardCaller;
 use crate::error::{ApiErrorCode, Result};
-use crate::text::{Inode, Instant, EncodedName, Path};
+use crate::text::{EncodedName, Inode, Instant, Path};
 
 pub(super) fn routes() -> Routes {
     Routes::new()
@@ -134,8 +134,11 @@ async fn add_key(
     JsonBody(new): JsonBody<NewKey>,
 ) -> Result<Json<Value>> {
     caller.who.need_anywhere(Role::Reader, "making an access key")?;
-    let user =
-        new.user.as_deref().or(caller.who.name()).ok_or_else(|| ApiErrorCode::Invalid.with("`user` is needed"))?;
+    let user = new
+        .user
+        .as_deref()
+        .or(caller.who.name())
+        .ok_or_else(|| ApiErrorCode::Invalid.with("`user` is needed"))?;
     let settings = NewAccessKey::default().root(&new.root.0).owner(new.uid, new.gid).read_only(new.read_only);
     let settings = settings.umask(new.umask.unwrap_or(eggs_proto::properties::USUAL_UMASK));
     let (key, secret) = caller.client.add_access_key(user, &settings).await?;

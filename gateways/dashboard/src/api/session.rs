@@ -61,7 +61,11 @@ async fn show(State(state): State<Arc<DashboardState>>, who: RequestSender) -> J
     }))
 }
 
-async fn link(State(state): State<Arc<DashboardState>>, who: RequestSender, JsonBody(new): JsonBody<LoginLinkRequest>) -> Result<Json<Link>> {
+async fn link(
+    State(state): State<Arc<DashboardState>>,
+    who: RequestSender,
+    JsonBody(new): JsonBody<LoginLinkRequest>,
+) -> Result<Json<Link>> {
     who.check_name()?;
     // A session may not create links, because it could then outlive its expiry and its logout.
     if who.login == AuthMethod::Link {
@@ -70,7 +74,9 @@ async fn link(State(state): State<Arc<DashboardState>>, who: RequestSender, Json
     let role = new.role.map_or(who.highest_role(), TypedRole::role);
     who.need_anywhere(role, "such a link")?;
     if role < who.role() && !state.secret.gate().is_closed() {
-        return Err(ApiErrorCode::Refused.with("this cluster is open, so no link can limit what a browser may do"));
+        return Err(
+            ApiErrorCode::Refused.with("this cluster is open, so no link can limit what a browser may do")
+        );
     }
     // The requested role also limits any grants that the user receives later.
     let is_limited = new.role.is_some() && role < Role::Admin;

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::{DONE, DoneResponse, JsonBody, Params, Routes};
 use crate::caller::DashboardCaller;
 use crate::error::Result;
-use crate::text::{Instant, EncodedName, Path};
+use crate::text::{EncodedName, Instant, Path};
 
 const PURPOSE: &str = "sharing by links";
 

@@ -16,9 +16,9 @@ use serde_json::{Value, json};
 
 use super::surveys::SurveyPermit;
 use super::{DONE, DoneResponse, JsonBody, Params, Routes};
-use crate::caller::{DashboardCaller, AuthMethod};
+use crate::caller::{AuthMethod, DashboardCaller};
 use crate::error::{ApiErrorCode, Result};
-use crate::text::{Instant, EncodedName, Path};
+use crate::text::{EncodedName, Instant, Path};
 
 const CHILDREN: usize = 100;
 const CHILDREN_MAX: usize = 1000;
@@ -131,7 +131,11 @@ fn json_usage(path: ClusterPath, usage: Usage, is_deleted: bool, freed_by: Optio
     })
 }
 
-async fn quotas(caller: DashboardCaller, _survey: SurveyPermit, Params(query): Params<QuotasQuery>) -> Result<Json<Value>> {
+async fn quotas(
+    caller: DashboardCaller,
+    _survey: SurveyPermit,
+    Params(query): Params<QuotasQuery>,
+) -> Result<Json<Value>> {
     let quotas = Trees::new(&caller.client).quotas_over(&query.path.0).await?;
     let quotas = quotas.into_iter().map(|(path, usage)| {
         json!({

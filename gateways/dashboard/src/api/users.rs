@@ -139,7 +139,10 @@ async fn add(caller: DashboardCaller, JsonBody(user): JsonBody<NewUser>) -> Resu
     Ok(Json(json!({ "name": user.name, "login": login.to_line() })))
 }
 
-async fn set_expiry(caller: DashboardCaller, JsonBody(new): JsonBody<NewExpiry>) -> Result<Json<DoneResponse>> {
+async fn set_expiry(
+    caller: DashboardCaller,
+    JsonBody(new): JsonBody<NewExpiry>,
+) -> Result<Json<DoneResponse>> {
     caller.who.need(Role::Admin, "changing when a user expires")?;
     let settings = UserSettings::default().expiry(expiry(&caller.client, new.seconds));
     caller.client.change_user(&new.name, &settings).await?;
@@ -152,7 +155,10 @@ async fn renew(caller: DashboardCaller, JsonBody(user): JsonBody<NameParam>) -> 
     Ok(Json(json!({ "name": user.name, "login": login.to_line() })))
 }
 
-async fn set_role(caller: DashboardCaller, JsonBody(user): JsonBody<UserRoleChange>) -> Result<Json<DoneResponse>> {
+async fn set_role(
+    caller: DashboardCaller,
+    JsonBody(user): JsonBody<UserRoleChange>,
+) -> Result<Json<DoneResponse>> {
     caller.who.need(Role::Admin, "changing a role")?;
     caller.client.set_cluster_role(&user.name, user.role.into()).await?;
     Ok(DONE)
@@ -171,7 +177,10 @@ async fn groups(caller: DashboardCaller) -> Result<Json<Value>> {
     Ok(Json(json!({ "groups": groups.collect::<Value>() })))
 }
 
-async fn change_group(caller: DashboardCaller, JsonBody(change): JsonBody<GroupChange>) -> Result<Json<DoneResponse>> {
+async fn change_group(
+    caller: DashboardCaller,
+    JsonBody(change): JsonBody<GroupChange>,
+) -> Result<Json<DoneResponse>> {
     caller.who.need(Role::Admin, "changing a group")?;
     // Remove members first, so that a failure never leaves a user with more rights than intended.
     let leaving = change.remove.iter().map(String::as_str).collect::<Vec<_>>();
@@ -183,7 +192,10 @@ async fn change_group(caller: DashboardCaller, JsonBody(change): JsonBody<GroupC
     Ok(DONE)
 }
 
-async fn remove_group(caller: DashboardCaller, Params(group): Params<NameParam>) -> Result<Json<DoneResponse>> {
+async fn remove_group(
+    caller: DashboardCaller,
+    Params(group): Params<NameParam>,
+) -> Result<Json<DoneResponse>> {
     caller.who.need(Role::Admin, "removing a group")?;
     caller.client.remove_group(&group.name).await?;
     Ok(DONE)

@@ -32,7 +32,7 @@ use super::{Params, Routes};
 use crate::DashboardState;
 use crate::caller::DashboardCaller;
 use crate::error::{ApiErrorCode, Error, Result};
-use crate::text::{Instant, EncodedName, Path};
+use crate::text::{EncodedName, Instant, Path};
 
 const ENTRIES_MAX: usize = 100_000;
 /// The longest path that the format allows, minus the trailing slash of a directory.

@@ -13,14 +13,16 @@ use eggs_proto::{Time, text};
 use eggs_trees::path::escape;
 use eggs_trees::times;
 
-use super::visit::{SharedDirPage, SubtreeTotals, ShareLinkVisit, as_file};
+use super::visit::{ShareLinkVisit, SharedDirPage, SubtreeTotals, as_file};
 use crate::error::ApiErrorCode;
 
 /// Renders an error page from the code alone. Error messages may contain paths, so visitors never see them.
 pub(super) fn refusal(code: ApiErrorCode) -> Response {
     let (status, words) = match code {
         ApiErrorCode::NotKept => (StatusCode::GONE, "The files of that time are no longer kept."),
-        ApiErrorCode::Busy => (StatusCode::TOO_MANY_REQUESTS, "There are too many requests. Try again in a moment."),
+        ApiErrorCode::Busy => {
+            (StatusCode::TOO_MANY_REQUESTS, "There are too many requests. Try again in a moment.")
+        }
         ApiErrorCode::Unavailable => {
             (StatusCode::SERVICE_UNAVAILABLE, "The files cannot be read now. Try again later.")
         }
@@ -46,7 +48,12 @@ pub(super) fn password_wanted(token: &str) -> Response {
 }
 
 /// Renders one page of the directory at `names`, relative to the link.
-pub(super) fn listing(visit: &ShareLinkVisit, names: &[Bytes], page: &SharedDirPage, total: Option<SubtreeTotals>) -> Response {
+pub(super) fn listing(
+    visit: &ShareLinkVisit,
+    names: &[Bytes],
+    page: &SharedDirPage,
+    total: Option<SubtreeTotals>,
+) -> Response {
     let top = shown(visit.name());
     let mut here = format!("{SHARE_LINKS}{}/", in_url(visit.token.as_bytes()));
     let mut body = format!("<h1><a href=\"{here}\">{top}</a>");

@@ -53,12 +53,12 @@ use crate::attributes::{Attributes, InodeInfo, View};
 use crate::errno::Errno;
 use crate::numbers::{Incarnation, NodeId};
 use crate::request::{
-    Answer, Call, Event, HandleId, DeferredAnswer, NameInDir, New, Output, Owner, Question, Reply, Request, RequestId,
-    Shown,
+    Answer, Call, DeferredAnswer, Event, HandleId, NameInDir, New, Output, Owner, Question, Reply, Request,
+    RequestId, Shown,
 };
 
 pub use dot_eggs::EGGS_NAME;
-pub use exported::{HandleCheck, FileObservation};
+pub use exported::{FileObservation, HandleCheck};
 pub use following::OpenVersion;
 use listing::DirHandleListing;
 use listing_cache::LargeListingCache;
@@ -269,9 +269,14 @@ impl Names {
             Request::Xattr { node, .. } | Request::Xattrs { node, .. } => self.xattrs(*node, request),
             Request::Open { node, how } => self.open(*node, *how),
             Request::Create { parent, name, by, .. } => self.make(*parent, name, New::File, *by),
-            Request::CreateUnnamed { parent, .. } => self.to_change(*parent).map(|_| RequestStep::Ask(Call::Number)),
+            Request::CreateUnnamed { parent, .. } => {
+                self.to_change(*parent).map(|_| RequestStep::Ask(Call::Number))
+            }
             Request::Link { node, parent, name } if self.is_unnamed(*node) => {
-                Ok(RequestStep::Ask(Call::GiveName { node: *node, place: self.place_to_change(*parent, name)? }))
+                Ok(RequestStep::Ask(Call::GiveName {
+                    node: *node,
+                    place: self.place_to_change(*parent, name)?,
+                }))
             }
             Request::Link { node, parent, name } => self.link(*node, *parent, name),
             Request::Truncate { node, thread, .. } => self.truncate(*node, *thread),

@@ -42,7 +42,11 @@ pub(crate) async fn at(cluster: &MountedCluster, name: &[u8]) -> Result<Past, Mo
 }
 
 /// Opens a file that had a name at an instant.
-pub(super) async fn open(mount: &RunningMount, at: Time, file: InodeId) -> Result<FileReader, MountCallError> {
+pub(super) async fn open(
+    mount: &RunningMount,
+    at: Time,
+    file: InodeId,
+) -> Result<FileReader, MountCallError> {
     let cluster = &mount.cluster;
     cluster.past.watch_snapshots(&cluster.client);
     if let Some((kept_at, reader)) = cluster.past.file(at, file)

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use eggs_client::ClientError;
 use eggs_client::internal::Internal;
-use eggs_mount_core::names::{HandleCheck, FileObservation};
+use eggs_mount_core::names::{FileObservation, HandleCheck};
 use eggs_mount_core::numbers::number;
 use eggs_mount_core::{Errno, Event, NodeId, Request};
 use eggs_proto::InodeId;
@@ -156,7 +156,10 @@ impl HandleResolver<'_> {
         Ok(())
     }
 
-    async fn find_file(&mut self, FileObservation { node, identity, name }: FileObservation) -> Result<(), Errno> {
+    async fn find_file(
+        &mut self,
+        FileObservation { node, identity, name }: FileObservation,
+    ) -> Result<(), Errno> {
         let mount = self.mount;
         let asked = mount.names().changes();
         let newest = mount.cluster.locate(name, identity).await.map_err(|error| stale_if_gone(&error))?;

@@ -46,7 +46,12 @@ pub(crate) struct FuseConnection {
 }
 
 impl FuseConnection {
-    pub(super) fn new(device: OwnedFd, offer: Offer, number: &str, terms: &str) -> io::Result<FuseConnection> {
+    pub(super) fn new(
+        device: OwnedFd,
+        offer: Offer,
+        number: &str,
+        terms: &str,
+    ) -> io::Result<FuseConnection> {
         let notes = File::from(rustix::fs::memfd_create("eggsfs", MemfdFlags::CLOEXEC)?);
         let (incarnation, Offer { minor, flags }) = (Incarnation::default(), offer);
         notes.write_all_at(format!("{:05} {minor} {flags} {number} {terms}", incarnation.0).as_bytes(), 0)?;

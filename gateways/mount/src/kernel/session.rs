@@ -86,7 +86,11 @@ impl Session {
     ///
     /// # Errors
     /// The device cannot be cloned.
-    pub fn resume(mount: Arc<RunningMount>, connection: FuseConnection, options: &Options) -> io::Result<Session> {
+    pub fn resume(
+        mount: Arc<RunningMount>,
+        connection: FuseConnection,
+        options: &Options,
+    ) -> io::Result<Session> {
         let kernel = Kernel::new(mount, connection.incarnation);
         let ended = kernel.ended.clone();
         let config = config(options, kernel.mount.more);

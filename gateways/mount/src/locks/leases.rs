@@ -33,7 +33,11 @@ pub(super) struct MountLockLeases {
 impl MountLockLeases {
     pub fn new(host: &str, lifetime: Option<Duration>) -> MountLockLeases {
         let by_shard = ShardId::all().map(|_| Mutex::default()).collect();
-        MountLockLeases { holder: format!("a mount on {host}"), lifetime: lifetime.unwrap_or(LEASE), by_shard }
+        MountLockLeases {
+            holder: format!("a mount on {host}"),
+            lifetime: lifetime.unwrap_or(LEASE),
+            by_shard,
+        }
     }
 
     pub async fn end(&self) {

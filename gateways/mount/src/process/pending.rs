@@ -121,7 +121,11 @@ impl PendingMount {
     /// Starts serving kernel requests. Returns `None` if the mount was unmounted (see
     /// [`PendingMount::unmounted`]). This blocks on the kernel, so do not call it on a thread that runs async
     /// tasks.
-    pub(crate) fn begin(mut self, mount: &Arc<RunningMount>, options: &Options) -> io::Result<Option<Session>> {
+    pub(crate) fn begin(
+        mut self,
+        mount: &Arc<RunningMount>,
+        options: &Options,
+    ) -> io::Result<Option<Session>> {
         if self.was_unmounted() {
             return Ok(None);
         }

@@ -180,9 +180,9 @@ impl<C: Fn(&Path) -> io::Result<std::process::Command>> Supervisor<'_, C> {
                 is_stopping: false,
             })
         };
-        start(&self.program).or_else(
-            |error: io::Error| if self.is_own_program { start(Path::new(OWN_EXECUTABLE)) } else { Err(error) },
-        )
+        start(&self.program).or_else(|error: io::Error| {
+            if self.is_own_program { start(Path::new(OWN_EXECUTABLE)) } else { Err(error) }
+        })
     }
 
     /// Starts the next process as soon as the restart limit allows. `starts` holds the times of recent

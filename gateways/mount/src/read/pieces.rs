@@ -109,7 +109,9 @@ impl Pieces {
         });
         self.drop_unwanted();
         if let Some(ahead) = ahead {
-            self.fetch_ahead(reader, &range, ahead.end, |bytes| BudgetShare::take(&budget.bytes, bytes, limit));
+            self.fetch_ahead(reader, &range, ahead.end, |bytes| {
+                BudgetShare::take(&budget.bytes, bytes, limit)
+            });
         }
         let counted = self.counted.take().or_else(|| BudgetShare::take(&budget.versions, 1, u64::MAX));
         self.counted = counted.filter(|_| !self.fetched.is_empty());

@@ -150,7 +150,10 @@ impl WritableFile {
     }
 
     /// Sends a request and waits for the reply without a timeout.
-    async fn ask_without_timeout<T>(&self, request: impl FnOnce(ReplyTo<T>) -> FileCommand) -> Result<T, Errno> {
+    async fn ask_without_timeout<T>(
+        &self,
+        request: impl FnOnce(ReplyTo<T>) -> FileCommand,
+    ) -> Result<T, Errno> {
         let (answer, answered) = oneshot::channel();
         self.requests.send(request(answer)).await.map_err(|_| Errno::IO)?;
         answered.await.unwrap_or(Err(Errno::IO))
@@ -219,7 +222,9 @@ impl WritableFile {
         let keeps_size = mode & FALLOC_FL_KEEP_SIZE != 0;
         match mode & !FALLOC_FL_KEEP_SIZE {
             0 if keeps_size => Ok(()),
-            0 => self.ask(|answer| FileCommand::Resize { handle, size: end, only_longer: true, answer }).await,
+            0 => {
+                self.ask(|answer| FileCommand::Resize { handle, size: end, only_longer: true, answer }).await
+            }
             FALLOC_FL_PUNCH_HOLE | FALLOC_FL_ZERO_RANGE => self.zero(handle, offset..end, keeps_size).await,
             _ => Err(Errno::OPNOTSUPP),
         }
@@ -336,7 +341,8 @@ mod tests {
     #[tokio::test]
     async fn a_release_waits_for_its_end_however_long_that_takes() {
         let (requests, mut received) = mpsc::channel(REQUESTS_MAX);
-        let file = WritableFile { requests, moved: UploadProgress::default(), grace: Duration::from_millis(1) };
+        let file =
+            WritableFile { requests, moved: UploadProgress::default(), grace: Duration::from_millis(1) };
         let releasing = file.release(HandleId(1));
         tokio::pin!(releasing);
         assert!(poll!(releasing.as_mut()).is_pending());

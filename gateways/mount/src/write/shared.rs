@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use eggs_client::upkeep::{RedundancyClaim, ClaimFinder, Upkeep};
+use eggs_client::upkeep::{ClaimFinder, RedundancyClaim, Upkeep};
 use eggs_client::{Client, ClientError, Directory, Durable, Metadata, MountRoot, MountWarnings, Policies};
 use eggs_daemon::memory;
 use eggs_mount_core::Errno;
@@ -236,7 +236,11 @@ impl SharedWriteState {
     }
 
     /// Waits until enough memory is available to publish `size` bytes.
-    pub async fn room(&self, size: u64, moved: &UploadProgress) -> Result<OwnedSemaphorePermit, MountCallError> {
+    pub async fn room(
+        &self,
+        size: u64,
+        moved: &UploadProgress,
+    ) -> Result<OwnedSemaphorePermit, MountCallError> {
         let wanted = (size / MIB).clamp(1, memory::scaled(UPLOADS_MIB) as u64) as u32;
         self.part(&self.uploads, wanted, moved).await
     }
@@ -271,7 +275,9 @@ impl SharedWriteState {
         loop {
             let before = self.moved.load(Ordering::Relaxed);
             match timeout(POLL_INTERVAL, &mut waiting).await {
-                Ok(reserve_upload_memory) => return reserve_upload_memory.map_err(|_| MountCallError::Refused(Errno::IO)),
+                Ok(reserve_upload_memory) => {
+                    return reserve_upload_memory.map_err(|_| MountCallError::Refused(Errno::IO));
+                }
                 Err(_) if self.moved.load(Ordering::Relaxed) != before => {
                     moved.file.fetch_add(1, Ordering::Relaxed);
                 }

@@ -86,7 +86,8 @@ impl StoredVersion {
     /// shutdown.
     pub fn temporary(client: &Client, death: Death, tasks: &TaskTracker) -> StoredVersion {
         let mut version = StoredVersion::new(client, death.target, None);
-        version.temporary = Some(TemporaryVersion { death, tasks: tasks.clone(), runtime: Handle::current() });
+        version.temporary =
+            Some(TemporaryVersion { death, tasks: tasks.clone(), runtime: Handle::current() });
         version
     }
 

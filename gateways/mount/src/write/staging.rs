@@ -31,7 +31,7 @@ use tokio::runtime::Handle;
 
 use self::disk::{StagingDisk, has_lost_pages};
 use self::memory::Memory;
-use self::overflow::{OverflowChunk, Overflow};
+use self::overflow::{Overflow, OverflowChunk};
 use super::recent::RecentChunks;
 use crate::backend::errors::MountCallError;
 
@@ -266,7 +266,11 @@ impl StagedData {
     }
 
     /// Reads written bytes. The contents of gaps between writes are undefined.
-    pub async fn read(self: &Arc<Self>, range: Range<u64>, recent: &RecentChunks) -> Result<Bytes, MountCallError> {
+    pub async fn read(
+        self: &Arc<Self>,
+        range: Range<u64>,
+        recent: &RecentChunks,
+    ) -> Result<Bytes, MountCallError> {
         let extents = self.overflow.lock().extents.within(&range);
         if extents.is_empty() {
             return self.read_stored(range).await.map_err(local);

@@ -35,13 +35,13 @@ use tracing::Instrument as _;
 use self::background_publish::Timer;
 use self::contents::BlockedWrites;
 use self::quota::QuotaGrowth;
-use super::file::{FileCommand, HiddenVersionGuard, FileNameChange, ReplyTo};
-use super::upload::{UploadStream, VersionUpload, UploadOutcome, VersionAttributes};
+use super::file::{FileCommand, FileNameChange, HiddenVersionGuard, ReplyTo};
+use super::upload::{UploadOutcome, UploadStream, VersionAttributes, VersionUpload};
 use crate::backend::errors::errno;
 use crate::dispatch::RunningMount;
 use crate::eager;
 use crate::write::closer::CloseQuery;
-use crate::write::shared::{UploadProgress, SharedWriteState};
+use crate::write::shared::{SharedWriteState, UploadProgress};
 use crate::write::sources::{ContentSources, StoredVersion};
 
 /// How long a killed program waits for its publication, so that whatever runs next finds the file. After

@@ -30,7 +30,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::sleep;
 
 use crate::backend::errors::{MountCallError, errno, is_transient};
-use crate::write::shared::{UploadProgress, SharedWriteState};
+use crate::write::shared::{SharedWriteState, UploadProgress};
 use crate::write::sources::{ContentSources, StoredVersion};
 
 /// Delay between publication attempts while the cluster is unreachable. The client has already retried for a
@@ -143,7 +143,11 @@ impl VersionUpload {
 
     /// Writes a whole file that has no name yet. `permit` is the memory permit of a stream. Any other file
     /// waits for its own permit.
-    pub async fn write(&self, plan: &Plan, permit: Option<OwnedSemaphorePermit>) -> Result<UploadStream, MountCallError> {
+    pub async fn write(
+        &self,
+        plan: &Plan,
+        permit: Option<OwnedSemaphorePermit>,
+    ) -> Result<UploadStream, MountCallError> {
         let is_while_written = permit.is_some();
         let (directory, name) = self.destination().await?;
         let shares = directory.shares_contents();
@@ -209,7 +213,11 @@ impl VersionUpload {
     }
 
     /// Writes the rest of a version that the stream does not have yet.
-    async fn finish(&self, contents: &Contents, stream: Option<UploadStream>) -> Result<UploadStream, MountCallError> {
+    async fn finish(
+        &self,
+        contents: &Contents,
+        stream: Option<UploadStream>,
+    ) -> Result<UploadStream, MountCallError> {
         match contents {
             Contents::Plan(plan) => self.write(plan, None).await,
             Contents::Stream(rest) => {
@@ -226,7 +234,11 @@ impl VersionUpload {
         sleep(RETRY_DELAY).await;
     }
 
-    pub async fn publish(mut self, publication: Publication, mut stream: Option<UploadStream>) -> UploadOutcome {
+    pub async fn publish(
+        mut self,
+        publication: Publication,
+        mut stream: Option<UploadStream>,
+    ) -> UploadOutcome {
         let Some(expected) = publication.expected else {
             return self.publish_first(&publication.contents).await;
         };
@@ -427,7 +439,9 @@ impl VersionUpload {
     /// again.
     async fn tries_again(&mut self, contents: &Contents, failure: &MountCallError) -> bool {
         match (contents, failure) {
-            (Contents::Plan(_), MountCallError::Cluster(error)) if is_transient(error) || is_unwritten(error) => {
+            (Contents::Plan(_), MountCallError::Cluster(error))
+                if is_transient(error) || is_unwritten(error) =>
+            {
                 self.wait(error).await;
                 // Resending the same data does not count as progress, so a request that waits for it times
                 // out.

@@ -65,7 +65,8 @@ impl Chunks {
                 ChunkParserState::Data(left) => {
                     let data = input.split_to(left.min(input.len() as u64) as usize);
                     let left = left - data.len() as u64;
-                    self.state = if left == 0 { ChunkParserState::EndOfData } else { ChunkParserState::Data(left) };
+                    self.state =
+                        if left == 0 { ChunkParserState::EndOfData } else { ChunkParserState::Data(left) };
                     if self.is_signed {
                         self.signed.extend_from_slice(&data);
                     } else {
@@ -99,8 +100,10 @@ impl Chunks {
             );
             return Ok(());
         }
-        let line =
-            std::str::from_utf8(&line).ok().filter(|_| matches!(self.state, ChunkParserState::Size)).unwrap_or_default();
+        let line = std::str::from_utf8(&line)
+            .ok()
+            .filter(|_| matches!(self.state, ChunkParserState::Size))
+            .unwrap_or_default();
         let (size, rest) = line.split_at(line.find([';', '\r']).unwrap_or(0));
         let Ok(size) = u64::from_str_radix(size, 16) else {
             refuse!(IncompleteBody, "the body is not in aws-chunked")

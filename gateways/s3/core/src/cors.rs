@@ -128,7 +128,11 @@ mod tests {
     use super::*;
 
     fn rule(origin: &str, method: &str) -> CorsBucketRule {
-        CorsBucketRule { origins: vec![origin.to_owned()], methods: vec![method.to_owned()], ..CorsBucketRule::default() }
+        CorsBucketRule {
+            origins: vec![origin.to_owned()],
+            methods: vec![method.to_owned()],
+            ..CorsBucketRule::default()
+        }
     }
 
     #[test]
@@ -168,7 +172,10 @@ mod tests {
         let xattrs = vec![rules_xattr(&given, &listed).unwrap()];
         let stored = r#"[{"origins":["https://*.a.test"],"methods":["GET"]},{"origins":["https://b.test"],"methods":["PUT"]}]"#;
         assert_eq!(xattrs[0].1, stored);
-        assert_eq!(CorsSharing::of(rules(&xattrs), "https://b.test", "PUT"), CorsSharing::ByRule(given[1].clone()));
+        assert_eq!(
+            CorsSharing::of(rules(&xattrs), "https://b.test", "PUT"),
+            CorsSharing::ByRule(given[1].clone())
+        );
         assert_eq!(CorsSharing::of(rules(&xattrs), "https://b.test", "GET"), CorsSharing::Nothing);
         assert_eq!(CorsSharing::of(rules(&Vec::new()), "https://b.test", "GET"), CorsSharing::Everything);
     }

@@ -23,7 +23,8 @@ const EMPTY_SUMS: &str = "x-amz-checksum-crc32=AAAAAA== x-amz-checksum-crc32c=AA
 
 /// Headers that no operation may ignore. In all these lists, a name that ends in `*` is a prefix, and
 /// `name=value` matches only that value.
-const GUARANTEE_HEADERS: &str = "x-amz-server-side-encryption* x-amz-expected-bucket-owner x-amz-security-token";
+const GUARANTEE_HEADERS: &str =
+    "x-amz-server-side-encryption* x-amz-expected-bucket-owner x-amz-security-token";
 /// Headers that a modifying operation may not ignore. Reads are exempt, because caches add conditions to any
 /// read, and can always handle a full response.
 const WRITE_GUARANTEE_HEADERS: &str = "if-match if-none-match if-unmodified-since content-range x-amz-if-* \
@@ -304,8 +305,8 @@ impl<'a> Head<'a> {
             if header.starts_with("x-amz-meta-") && value.split_whitespace().any(|word| word == "=?=") {
                 refuse!(InvalidArgument, "the header {header} is not valid by RFC 2047");
             }
-            let is_promise =
-                lists(GUARANTEE_HEADERS, header, value) || changes && lists(WRITE_GUARANTEE_HEADERS, header, value);
+            let is_promise = lists(GUARANTEE_HEADERS, header, value)
+                || changes && lists(WRITE_GUARANTEE_HEADERS, header, value);
             if is_promise && value.is_empty() && !header.starts_with("x-amz-") {
                 refuse!(InvalidArgument, "the header {header} is empty");
             }

@@ -271,7 +271,9 @@ impl Configuration {
         self.show_uploads(actual.uploads_ns);
         let mut more = BTreeMap::<String, BucketLifecycleRule>::new();
         for ((prefix, word), ns) in unshown {
-            let rule = more.entry(prefix.clone()).or_insert_with(|| BucketLifecycleRule { prefix, ..BucketLifecycleRule::default() });
+            let rule = more
+                .entry(prefix.clone())
+                .or_insert_with(|| BucketLifecycleRule { prefix, ..BucketLifecycleRule::default() });
             rule.set_days(word, days(ns));
         }
         self.rules.extend(more.into_values());

@@ -76,7 +76,11 @@ impl RequestedObjectLock {
     }
 
     /// Returns the lock of a version that is published `now`, or `None` if it gets no lock.
-    pub fn or_default(asked: Option<RequestedObjectLock>, policy: Option<u64>, now: Time) -> Option<RequestedObjectLock> {
+    pub fn or_default(
+        asked: Option<RequestedObjectLock>,
+        policy: Option<u64>,
+        now: Time,
+    ) -> Option<RequestedObjectLock> {
         let mut lock = asked.unwrap_or_default();
         if let Some(lasts_ns) = policy.filter(|&lasts_ns| lasts_ns != 0 && lock.until == 0) {
             // Round up, because dates are shown in milliseconds and a client must be able to send back what

@@ -138,7 +138,11 @@ pub struct Record {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lock: Option<crate::lock::RequestedObjectLock>,
     /// The format version. This must stay the last field, because shards find it without parsing the JSON.
-    #[serde(rename = "v", default = "RecordFormatVersion::missing", skip_serializing_if = "RecordFormatVersion::is_missing")]
+    #[serde(
+        rename = "v",
+        default = "RecordFormatVersion::missing",
+        skip_serializing_if = "RecordFormatVersion::is_missing"
+    )]
     pub version: RecordFormatVersion,
 }
 

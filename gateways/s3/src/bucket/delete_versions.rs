@@ -94,7 +94,8 @@ impl Bucket {
             // Another deletion may have pruned it.
             is_missing = true;
         }
-        let is_null = |number: &usize| matches!(results[*number], Ok(DeletionOutcome::Marker(VersionId::Null)));
+        let is_null =
+            |number: &usize| matches!(results[*number], Ok(DeletionOutcome::Marker(VersionId::Null)));
         let nulls = (0..names.len()).filter(is_null).map(|number| names[number].clone()).collect::<Vec<_>>();
         self.drop_replaced_nulls(path, &nulls).await;
         self.prune_from(&directory, path, which).await;

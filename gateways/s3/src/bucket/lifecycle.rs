@@ -118,7 +118,11 @@ impl Bucket {
 
     /// Sets the policies, and writes the note last. If the gateway dies in between, a retried request can
     /// still find the directories of the previous rules.
-    async fn replace_lifecycle(&self, rules: &Configuration, progress: &mut LifecycleUpdateProgress) -> S3Result<()> {
+    async fn replace_lifecycle(
+        &self,
+        rules: &Configuration,
+        progress: &mut LifecycleUpdateProgress,
+    ) -> S3Result<()> {
         let (noted, actual) = self.lifecycle().await?;
         let wanted = rules.policies_after(noted, &actual);
         for (prefix, words) in actual.changes_to(&wanted) {
@@ -167,7 +171,11 @@ impl Bucket {
     }
 
     /// Sets lifetime policies on a directory. As always, a change that retains less takes effect after a day.
-    async fn set_lifetime_values(&self, directory: InodeId, words: &[(Lifetime, Option<u64>)]) -> S3Result<()> {
+    async fn set_lifetime_values(
+        &self,
+        directory: InodeId,
+        words: &[(Lifetime, Option<u64>)],
+    ) -> S3Result<()> {
         let client = &self.caller.client;
         let Some(found) = if_found(client.stat_inode(directory).await)? else { return Ok(()) };
         let own = found.policies.and_then(|own| own.retention).unwrap_or_default();

@@ -12,7 +12,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use s3s::{S3ErrorCode, S3Result};
 
 use super::list::{STATS_IN_FLIGHT, node};
-use super::version_pages::{VersionListEntry, HistoryAccess, VersionPageReader};
+use super::version_pages::{HistoryAccess, VersionListEntry, VersionPageReader};
 use super::{Bucket, Object};
 use crate::callers::Callers;
 use crate::error::if_found;
@@ -53,8 +53,9 @@ impl Bucket {
         if !self.at.is_unset() {
             return self.list_past(query).await;
         }
-        let shown =
-            async { self.for_history(callers).await?.list_present(&query, marker, HistoryAccess::Shown).await };
+        let shown = async {
+            self.for_history(callers).await?.list_present(&query, marker, HistoryAccess::Shown).await
+        };
         match Box::pin(shown).await {
             Err(error) if self.is_unsigned() && *error.code() == S3ErrorCode::AccessDenied => {
                 Box::pin(self.list_present(&query, marker, HistoryAccess::Refused)).await
@@ -81,7 +82,12 @@ impl Bucket {
         Ok((items.collect(), next))
     }
 
-    async fn list_present(&self, query: &Query, marker: &str, history: HistoryAccess) -> S3Result<VersionPage> {
+    async fn list_present(
+        &self,
+        query: &Query,
+        marker: &str,
+        history: HistoryAccess,
+    ) -> S3Result<VersionPage> {
         let Ok((names, _)) = key::split(&query.prefix) else {
             return self.top().await.map(|_| (Vec::new(), None));
         };

@@ -94,7 +94,9 @@ impl Bucket {
         }
         match self.remove(names, directory.inode()).await? {
             DirectoryRemoval::Done => {}
-            DirectoryRemoval::Kept if !is_implied => return self.mark_implied(&directory).await.map(|()| false),
+            DirectoryRemoval::Kept if !is_implied => {
+                return self.mark_implied(&directory).await.map(|()| false);
+            }
             DirectoryRemoval::Kept | DirectoryRemoval::Overtaken => return Ok(false),
         }
         // A removal is unconditional, so the directory may have become an object after it was checked.

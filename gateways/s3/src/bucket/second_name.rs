@@ -36,7 +36,11 @@ pub(super) struct ObjectDestination {
 impl Bucket {
     /// Chooses the name for a write. A new version goes where the old one is, and a new object takes the
     /// first name unless a directory has it.
-    pub(super) async fn destination(&self, directories: &[Bytes], name: Bytes) -> S3Result<ObjectDestination> {
+    pub(super) async fn destination(
+        &self,
+        directories: &[Bytes],
+        name: Bytes,
+    ) -> S3Result<ObjectDestination> {
         let reach = async |name: Bytes| self.reach(&[directories, &[name]].concat(), false).await;
         let beside = key::beside(&name);
         let (first, second) =
@@ -53,7 +57,9 @@ impl Bucket {
                     chosen.reached = reach(chosen.name.clone()).await?;
                 }
                 (NameTarget::Object(_), _) => chosen.reached = reach(chosen.name.clone()).await?,
-                (_, NameTarget::Object(old)) => chosen = ObjectDestination { name, reached, moving: Some(old) },
+                (_, NameTarget::Object(old)) => {
+                    chosen = ObjectDestination { name, reached, moving: Some(old) }
+                }
                 _ => chosen = ObjectDestination { name, reached, moving: None },
             }
         }

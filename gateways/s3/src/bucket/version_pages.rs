@@ -10,7 +10,7 @@ use eggs_client::{InodeId, KeyPlace, ListOptions, Listing, Metadata, Time};
 use eggs_proto::pb;
 use eggs_s3_core::key;
 use eggs_s3_core::list::merge::{MapPage, Merged, by_key};
-use eggs_s3_core::list::versions::{Marker, VersionListStep, VersionLister, KeyVersionBatch};
+use eggs_s3_core::list::versions::{KeyVersionBatch, Marker, VersionListStep, VersionLister};
 use eggs_s3_core::list::{Item, Node, Page, Query, Read, Shown};
 use futures_util::future::{BoxFuture, try_join_all};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};

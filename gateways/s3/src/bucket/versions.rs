@@ -12,7 +12,7 @@ use http::{HeaderMap, HeaderValue};
 use s3s::{S3Error, S3Result, s3_error};
 
 use super::modified;
-use super::{Bucket, Found, Object, KeySearchResult};
+use super::{Bucket, Found, KeySearchResult, Object};
 use crate::callers::{ANONYMOUS, Callers};
 use crate::error::{InS3 as _, if_found};
 

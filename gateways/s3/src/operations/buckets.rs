@@ -13,7 +13,7 @@ use eggs_s3_core::list::Shown;
 use s3s::dto::*;
 use s3s::{S3Error, S3Result, s3_error};
 
-use super::{OperationContext, FIRST_REGION, lock, page_size, uploads, versioning};
+use super::{FIRST_REGION, OperationContext, lock, page_size, uploads, versioning};
 use crate::bucket::shown;
 use crate::error::{InS3 as _, if_found};
 
@@ -111,7 +111,10 @@ pub async fn head(call: &mut OperationContext, input: HeadBucketInput) -> S3Resu
     Ok(HeadBucketOutput { bucket_region: Some(call.region.to_string()), ..Default::default() })
 }
 
-pub async fn location(call: &mut OperationContext, input: GetBucketLocationInput) -> S3Result<GetBucketLocationOutput> {
+pub async fn location(
+    call: &mut OperationContext,
+    input: GetBucketLocationInput,
+) -> S3Result<GetBucketLocationOutput> {
     call.bucket(&input.bucket).await?.reach(&[], false).await?;
     let region = Some(call.region.to_string()).filter(|region| region != FIRST_REGION);
     Ok(GetBucketLocationOutput { location_constraint: region.map(Into::into) })

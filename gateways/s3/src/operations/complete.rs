@@ -66,8 +66,10 @@ async fn complete_once(
 ) -> S3Result<CompleteMultipartUploadOutput> {
     let bucket = call.bucket(&input.bucket).await?;
     let key = Key::parse(&input.key).s3()?;
-    let (upload, found) =
-        tokio::try_join!(OpenMultipartUpload::find(&bucket, &input.key, &input.upload_id), bucket.find(&key, false))?;
+    let (upload, found) = tokio::try_join!(
+        OpenMultipartUpload::find(&bucket, &input.key, &input.upload_id),
+        bucket.find(&key, false)
+    )?;
     let replaced_bytes = found.as_ref().map_or(0, |found| found.object.metadata.size);
     if let Some(done) = found.filter(|found| found.object.record.upload.as_ref() == Some(&input.upload_id)) {
         let answer = repeat(call, input, upload.as_ref(), &done).await?;

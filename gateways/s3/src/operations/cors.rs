@@ -1,7 +1,7 @@
 //! A bucket's CORS rules, which are stored in one extended attribute of its directory.
 
 use eggs_client::{AttributeChanges, InodeId, Refusal};
-use eggs_s3_core::cors::{self, RULES, CorsBucketRule};
+use eggs_s3_core::cors::{self, CorsBucketRule, RULES};
 use s3s::dto::*;
 use s3s::{S3Result, s3_error};
 
@@ -48,7 +48,10 @@ pub async fn put(call: &mut OperationContext, input: PutBucketCorsInput) -> S3Re
     Ok(PutBucketCorsOutput {})
 }
 
-pub async fn delete(call: &mut OperationContext, input: DeleteBucketCorsInput) -> S3Result<DeleteBucketCorsOutput> {
+pub async fn delete(
+    call: &mut OperationContext,
+    input: DeleteBucketCorsInput,
+) -> S3Result<DeleteBucketCorsOutput> {
     let changes = AttributeChanges { remove_xattrs: vec![RULES.into()], ..AttributeChanges::default() };
     let directory = directory(call, &input.bucket).await?;
     match call.caller.client.set_attributes_inode(directory, changes).await {

@@ -15,7 +15,9 @@ use s3s::dto::{self, *};
 use s3s::{S3Error, S3Result, s3_error};
 
 use super::{OperationContext, list};
-use crate::bucket::{Bucket, DeletionOutcome, Found, Object, Prune, TRIES_MAX, VersionLookup, parse_id, second_name};
+use crate::bucket::{
+    Bucket, DeletionOutcome, Found, Object, Prune, TRIES_MAX, VersionLookup, parse_id, second_name,
+};
 use crate::callers::Callers;
 use crate::error::{unless_race, with_code};
 
@@ -268,6 +270,7 @@ async fn files(bucket: &Bucket, path: &[Bytes], batch: &[Batched]) -> S3Result<N
     let which = if unlinked.iter().any(Result::is_ok) { Prune::Emptied } else { Prune::Implied };
     bucket.prune_from(&reached.directory, path, which).await;
     let mut unlinked = unlinked.into_iter().map(unless_race);
-    let results = std::iter::from_fn(|| Some(unlinked.next()?.and(unlinked.next()?).map(|_| DeletionOutcome::Plain)));
+    let results =
+        std::iter::from_fn(|| Some(unlinked.next()?.and(unlinked.next()?).map(|_| DeletionOutcome::Plain)));
     Ok(batch.iter().map(|file| file.number).zip(results).collect())
 }

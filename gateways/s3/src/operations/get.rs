@@ -31,7 +31,13 @@ pub async fn get(call: &mut OperationContext, input: GetObjectInput) -> S3Result
 
 /// Finds an object. If the request identifies it only by a date that other contents have also had, the whole
 /// object is returned.
-async fn find(call: &mut OperationContext, bucket: &str, key: &str, id: Option<&str>, opens: bool) -> S3Result<Found> {
+async fn find(
+    call: &mut OperationContext,
+    bucket: &str,
+    key: &str,
+    id: Option<&str>,
+    opens: bool,
+) -> S3Result<Found> {
     let bucket = call.bucket(bucket).await?;
     let found = call.object(&bucket, key, id, opens).await?;
     if let Some(version) = &found.version {

@@ -6,7 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use eggs_client::{Directory, Lifetime, LifetimeChange, Time};
 use eggs_proto::properties::touched_at;
 use eggs_proto::retention::ALL_TIME;
-use eggs_s3_core::lifecycle::{Configuration, BucketLifecycleRule, PrefixSpelling};
+use eggs_s3_core::lifecycle::{BucketLifecycleRule, Configuration, PrefixSpelling};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use s3s::dto::*;
 use s3s::{S3Result, s3_error};

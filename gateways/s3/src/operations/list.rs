@@ -52,7 +52,12 @@ struct ObjectListPage {
     next: Option<String>,
 }
 
-async fn page(call: &OperationContext, bucket: &str, query: &Query, owner: Option<Owner>) -> S3Result<ObjectListPage> {
+async fn page(
+    call: &OperationContext,
+    bucket: &str,
+    query: &Query,
+    owner: Option<Owner>,
+) -> S3Result<ObjectListPage> {
     // This parameter and this restriction come from Ceph. The parameter allows any order, so sorted output is
     // fine.
     if !query.delimiter.is_empty() && call.query.iter().any(|(name, _)| name == "allow-unordered") {
@@ -105,7 +110,10 @@ pub async fn first_form(call: &mut OperationContext, input: ListObjectsInput) ->
     })
 }
 
-pub async fn second_form(call: &mut OperationContext, input: ListObjectsV2Input) -> S3Result<ListObjectsV2Output> {
+pub async fn second_form(
+    call: &mut OperationContext,
+    input: ListObjectsV2Input,
+) -> S3Result<ListObjectsV2Output> {
     let mut query = query(
         [&input.prefix, &input.delimiter, &input.start_after],
         input.max_keys,
@@ -135,7 +143,10 @@ pub async fn second_form(call: &mut OperationContext, input: ListObjectsV2Input)
     })
 }
 
-pub async fn versions(call: &mut OperationContext, input: ListObjectVersionsInput) -> S3Result<ListObjectVersionsOutput> {
+pub async fn versions(
+    call: &mut OperationContext,
+    input: ListObjectVersionsInput,
+) -> S3Result<ListObjectVersionsOutput> {
     let query = query(
         [&input.prefix, &input.delimiter, &input.key_marker],
         input.max_keys,

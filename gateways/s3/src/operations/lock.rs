@@ -11,7 +11,7 @@ use eggs_client::{Directory, InodeId, Lifetime, LifetimeChange, LockChange, Refu
 use eggs_proto::pb;
 use eggs_s3_core::conditions::Conditions;
 use eggs_s3_core::key::Key;
-use eggs_s3_core::lock::{self, RequestedObjectLock, COMPLIANCE, Period, RequestedRetention};
+use eggs_s3_core::lock::{self, COMPLIANCE, Period, RequestedObjectLock, RequestedRetention};
 use s3s::dto::*;
 use s3s::{S3Result, s3_error};
 
@@ -66,7 +66,11 @@ pub(super) fn asked(call: &OperationContext, directory: &Directory) -> S3Result<
 }
 
 /// Works like [`asked`], for the start of a multipart upload.
-pub(super) async fn asked_for(call: &OperationContext, bucket: &Bucket, key: &Key) -> S3Result<Option<RequestedObjectLock>> {
+pub(super) async fn asked_for(
+    call: &OperationContext,
+    bucket: &Bucket,
+    key: &Key,
+) -> S3Result<Option<RequestedObjectLock>> {
     if !has_headers(call) {
         return Ok(None);
     }
@@ -104,7 +108,11 @@ pub(super) async fn publish(
     Ok(written)
 }
 
-fn or_default(call: &OperationContext, asked: Option<RequestedObjectLock>, directory: &Directory) -> Option<RequestedObjectLock> {
+fn or_default(
+    call: &OperationContext,
+    asked: Option<RequestedObjectLock>,
+    directory: &Directory,
+) -> Option<RequestedObjectLock> {
     // After a long downtime, the cluster may distrust a correct clock. The request's signature has confirmed
     // this host's clock.
     let now = call.caller.client.date().max(eggs_daemon::clock::wall());
@@ -222,7 +230,12 @@ pub async fn get_configuration(
 impl LockableVersion {
     /// Finds a lockable version. A lock outlasts the policy, so a locked version is found even if the policy
     /// is gone.
-    async fn find(call: &mut OperationContext, bucket: &str, key: &str, id: Option<&str>) -> S3Result<LockableVersion> {
+    async fn find(
+        call: &mut OperationContext,
+        bucket: &str,
+        key: &str,
+        id: Option<&str>,
+    ) -> S3Result<LockableVersion> {
         let bucket = call.bucket(bucket).await?;
         let found = call.object(&bucket, key, id, false).await?;
         let policy = policy_of(&found.directory);

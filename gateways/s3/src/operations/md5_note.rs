@@ -34,7 +34,8 @@ pub(super) async fn add(call: &OperationContext, object: &Object, metadata: &mut
         opened => opened.s3()?,
     };
     let sums = copy::read_sums(call, Some(&reader), 0..file.size, None).await?;
-    let value = if name == RCLONE_MD5_NAME { BASE64.encode(&sums.md5) } else { format!("md5:{}", sums.etag()) };
+    let value =
+        if name == RCLONE_MD5_NAME { BASE64.encode(&sums.md5) } else { format!("md5:{}", sums.etag()) };
     metadata.insert(name.to_owned(), value);
     Ok(())
 }

@@ -99,7 +99,8 @@ pub async fn part(call: &mut OperationContext, input: UploadPartInput) -> S3Resu
     let name = parts::name(input.part_number).s3()?;
     let mut claims = Claims::of(&call.headers)?;
     let size = size(call)?;
-    let upload = OpenMultipartUpload::find(&bucket, &input.key, &input.upload_id).await?.ok_or_else(no_upload)?;
+    let upload =
+        OpenMultipartUpload::find(&bucket, &input.key, &input.upload_id).await?.ok_or_else(no_upload)?;
     if let Some(Sum(algorithm, _)) = upload.object.record.sum
         && *claims.algorithm.get_or_insert(algorithm) != algorithm
     {

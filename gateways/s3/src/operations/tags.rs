@@ -48,7 +48,10 @@ async fn set_of_bucket(call: &OperationContext, bucket: &str, tags: Vec<Tag>) ->
     set(call, call.bucket(bucket).await?.reach(&[], false).await?.inode, tags, BUCKET_TAGS_MAX).await
 }
 
-pub async fn of_object(call: &mut OperationContext, input: GetObjectTaggingInput) -> S3Result<GetObjectTaggingOutput> {
+pub async fn of_object(
+    call: &mut OperationContext,
+    input: GetObjectTaggingInput,
+) -> S3Result<GetObjectTaggingOutput> {
     let bucket = call.bucket(&input.bucket).await?;
     let found = call.object(&bucket, &input.key, input.version_id.as_deref(), false).await?;
     Ok(GetObjectTaggingOutput { tag_set: tag_set(&found.object.metadata.xattrs), version_id: None })
@@ -72,7 +75,10 @@ pub async fn delete_of_object(
     set_of_object(call, &input.bucket, &input.key, id, Vec::new()).await.map(|()| Default::default())
 }
 
-pub async fn of_bucket(call: &mut OperationContext, input: GetBucketTaggingInput) -> S3Result<GetBucketTaggingOutput> {
+pub async fn of_bucket(
+    call: &mut OperationContext,
+    input: GetBucketTaggingInput,
+) -> S3Result<GetBucketTaggingOutput> {
     let metadata = call.bucket(&input.bucket).await?.reach(&[], false).await?.metadata;
     let tags = metadata.map(|metadata| tag_set(&metadata.xattrs)).filter(|tags| !tags.is_empty());
     Ok(GetBucketTaggingOutput {

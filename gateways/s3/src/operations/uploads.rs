@@ -54,7 +54,8 @@ impl OpenMultipartUpload {
         let Some(path) = path else { return bucket.reach(&[], false).await.map(|_| None) };
         let found = bucket.directory(&[&path[..], &[id.to_owned().into()]].concat()).await?;
         let Some(Reached { directory, metadata: Some(metadata), .. }) = found else { return Ok(None) };
-        let upload = OpenMultipartUpload { directory, object: Object::new(metadata), path, id: id.to_owned() };
+        let upload =
+            OpenMultipartUpload { directory, object: Object::new(metadata), path, id: id.to_owned() };
         Ok(Some(upload).filter(|upload| upload.object.record.key.as_deref() == Some(key)))
     }
 
@@ -103,7 +104,8 @@ pub(super) async fn end_while(
     uploads: &Directory,
     mut should_end: impl FnMut(&[u8]) -> bool + Send,
 ) -> S3Result<()> {
-    let mut listing = uploads.list(ListOptions { page: EXPIRED_PER_REQUEST_MAX as u32, ..Default::default() });
+    let mut listing =
+        uploads.list(ListOptions { page: EXPIRED_PER_REQUEST_MAX as u32, ..Default::default() });
     while let Some(entry) = listing.next().await.s3()?.filter(|entry| should_end(&entry.name)) {
         if let Some(upload) = if_found(uploads.directory(&entry.name).await)? {
             end(uploads, &upload, &entry.name).await?;
@@ -207,7 +209,8 @@ pub async fn abort(
     input: AbortMultipartUploadInput,
 ) -> S3Result<AbortMultipartUploadOutput> {
     let bucket = call.bucket(&input.bucket).await?;
-    let upload = OpenMultipartUpload::find(&bucket, &input.key, &input.upload_id).await?.ok_or_else(no_upload)?;
+    let upload =
+        OpenMultipartUpload::find(&bucket, &input.key, &input.upload_id).await?.ok_or_else(no_upload)?;
     upload.end(&bucket).await.map(|()| Default::default())
 }
 
@@ -218,7 +221,8 @@ fn initiator(call: &OperationContext) -> Option<Initiator> {
 pub async fn list_parts(call: &mut OperationContext, input: ListPartsInput) -> S3Result<ListPartsOutput> {
     let bucket = call.bucket(&input.bucket).await?;
     let count_max = page_size(input.max_parts, ITEMS_MAX)?;
-    let upload = OpenMultipartUpload::find(&bucket, &input.key, &input.upload_id).await?.ok_or_else(no_upload)?;
+    let upload =
+        OpenMultipartUpload::find(&bucket, &input.key, &input.upload_id).await?.ok_or_else(no_upload)?;
     let found = upload.parts(input.part_number_marker.unwrap_or(0), count_max + 1).await?;
     let parts = found
         .iter()
@@ -280,7 +284,10 @@ async fn homes(bucket: &Bucket, prefix: &str) -> S3Result<Vec<Directory>> {
     Ok(found)
 }
 
-pub async fn list(call: &mut OperationContext, input: ListMultipartUploadsInput) -> S3Result<ListMultipartUploadsOutput> {
+pub async fn list(
+    call: &mut OperationContext,
+    input: ListMultipartUploadsInput,
+) -> S3Result<ListMultipartUploadsOutput> {
     let query = list::query(
         [&input.prefix, &input.delimiter, &input.key_marker],
         input.max_uploads,

@@ -11,7 +11,10 @@ use crate::bucket::{Bucket, Found, VERSION_ID};
 use crate::callers::VERY_FRESH;
 use crate::error::InS3 as _;
 
-pub async fn get(call: &mut OperationContext, input: GetBucketVersioningInput) -> S3Result<GetBucketVersioningOutput> {
+pub async fn get(
+    call: &mut OperationContext,
+    input: GetBucketVersioningInput,
+) -> S3Result<GetBucketVersioningOutput> {
     let bucket = call.bucket(&input.bucket).await?;
     let status = bucket.versioned(&bucket.top().await?).map(|versioned| {
         if versioned.versioning.is_on() {
@@ -23,7 +26,10 @@ pub async fn get(call: &mut OperationContext, input: GetBucketVersioningInput) -
     Ok(GetBucketVersioningOutput { status, mfa_delete: None })
 }
 
-pub async fn put(call: &mut OperationContext, input: PutBucketVersioningInput) -> S3Result<PutBucketVersioningOutput> {
+pub async fn put(
+    call: &mut OperationContext,
+    input: PutBucketVersioningInput,
+) -> S3Result<PutBucketVersioningOutput> {
     let change = asked_change(&input.versioning_configuration)?;
     let bucket = call.bucket_of_admin(&input.bucket).await?;
     let top = bucket.top().await?;

@@ -37,7 +37,10 @@ impl VisitCooldowns {
         }
         let rest_ns = visit.staying.saturating_mul(ENTRY_NS).min(VISIT_MAX);
         let until = Time(visit.now.0.saturating_add(rest_ns)).min(visit.changes_at);
-        self.0.insert(directory, VisitCooldown { rule: visit.rule.without_pins(), until, pinned: visit.pinned });
+        self.0.insert(
+            directory,
+            VisitCooldown { rule: visit.rule.without_pins(), until, pinned: visit.pinned },
+        );
     }
 
     /// Defers a new visit until the cooldown is over, unless a policy has changed. Returns whether it was
@@ -60,7 +63,7 @@ mod tests {
 
     use super::super::{HOUR, PreviousVisits};
     use super::*;
-    use crate::settled::{SettledDirectories, DirectoryChangeStamp};
+    use crate::settled::{DirectoryChangeStamp, SettledDirectories};
 
     const DIRECTORY: InodeId = InodeId(1);
     const NOW: u64 = 1000 * HOUR;

@@ -80,7 +80,13 @@ impl PreviousVisit {
 impl Visit {
     /// Prepares a visit to only the names in [`PreviousVisit::windows`]. Each window comes with the first death
     /// time after it.
-    pub fn go_on(&mut self, last: &PreviousVisit, pins: &[Pin], windows: &[Window], next_deaths: &[Option<Time>]) {
+    pub fn go_on(
+        &mut self,
+        last: &PreviousVisit,
+        pins: &[Pin],
+        windows: &[Window],
+        next_deaths: &[Option<Time>],
+    ) {
         for (window, next_death) in windows.iter().zip(next_deaths) {
             if let (Some(kept), Some(death)) = (window.kept_ns, next_death) {
                 self.next = self.next.min(Time(death.0.saturating_add(kept)));

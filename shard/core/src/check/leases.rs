@@ -90,7 +90,8 @@ impl Checker<'_> {
     pub(super) fn named(&mut self, directory: InodeId, name: &[u8], value: Bytes) -> Result<(), TableError> {
         let what = format!("key {} of directory {directory}", name.escape_ascii());
         let Some(row) = self.decode::<pb::KeyRow>(&what, value) else { return Ok(()) };
-        let version = self.try_get_row::<pb::ChangedRow>(&schema::keys_version_key(directory))?.unwrap_or_default();
+        let version =
+            self.try_get_row::<pb::ChangedRow>(&schema::keys_version_key(directory))?.unwrap_or_default();
         self.require(
             row.number <= version.changed_at,
             "LE-4",

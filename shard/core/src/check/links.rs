@@ -30,7 +30,8 @@ impl Checker<'_> {
             return Ok(());
         }
         let anchor = InodeId(row.anchor);
-        let counts = self.try_get_row::<pb::DirectoryRow>(&schema::directory_key(anchor))?.unwrap_or_default();
+        let counts =
+            self.try_get_row::<pb::DirectoryRow>(&schema::directory_key(anchor))?.unwrap_or_default();
         let counted =
             if row.named { counts.named_links } else { counts.links.saturating_sub(counts.named_links) };
         if counted == 0 {

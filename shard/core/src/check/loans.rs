@@ -169,7 +169,10 @@ impl Checker<'_> {
     /// Checks a V row.
     pub(super) fn mark(&mut self, file: InodeId, value: Bytes) -> Result<(), TableError> {
         self.decode::<pb::MarkRow>(format_args!("mark of {file}"), value);
-        if self.try_get_row::<pb::FileRow>(&schema::file_key(file))?.is_none_or(|row| row.composition.is_none()) {
+        if self
+            .try_get_row::<pb::FileRow>(&schema::file_key(file))?
+            .is_none_or(|row| row.composition.is_none())
+        {
             self.find_ln(3, format_args!("mark of {file}: no such file with pieces"));
         }
         Ok(())

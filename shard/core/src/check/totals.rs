@@ -87,7 +87,9 @@ impl Checker<'_> {
     }
 
     pub(super) fn awaited(&mut self, directory: InodeId, child: InodeId) -> Result<(), TableError> {
-        if self.try_get_row::<pb::ChildRow>(&schema::child_key(directory, child))?.is_none_or(|row| row.version != 0)
+        if self
+            .try_get_row::<pb::ChildRow>(&schema::child_key(directory, child))?
+            .is_none_or(|row| row.version != 0)
         {
             self.miscounted(format_args!("{child} is listed as awaited in {directory}, and is not"));
         }

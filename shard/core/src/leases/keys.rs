@@ -46,7 +46,11 @@ pub(crate) fn remove(context: &mut ApplyContext<'_, '_>, op: &pb::RemoveKey) -> 
     done()
 }
 
-pub(crate) fn list(shard: ShardId, view: &dyn Table, op: &pb::ListKeys) -> Result<pb::ListKeysReply, OpError> {
+pub(crate) fn list(
+    shard: ShardId,
+    view: &dyn Table,
+    op: &pb::ListKeys,
+) -> Result<pb::ListKeysReply, OpError> {
     let version = version(shard, view, op.directory, &op.name)?;
     let key = |name: &[u8]| schema::named_key(InodeId(op.directory), name);
     let (from, to) = if op.name.is_empty() {

@@ -73,7 +73,11 @@ pub(crate) fn set(context: &mut ApplyContext<'_, '_>, op: &pb::SetLock) -> Answe
     Ok(pb::write_result::Result::Lock(reply))
 }
 
-pub(crate) fn test(shard: ShardId, view: &dyn Table, op: &pb::TestLock) -> Result<pb::TestLockReply, OpError> {
+pub(crate) fn test(
+    shard: ShardId,
+    view: &dyn Table,
+    op: &pb::TestLock,
+) -> Result<pb::TestLockReply, OpError> {
     let (file, range) = checked(shard, op.lock)?;
     let row: LocksRow = schema::get(view, &schema::locks_key(file))?.unwrap_or_default();
     let asked = LockClaim { lease: op.lease, range: Some(range), ..Default::default() };

@@ -76,7 +76,11 @@ impl Timers {
     pub fn apply(&mut self, shard: ShardId, effect: &Effect, now: Duration) {
         match *effect {
             Effect::Renewed { lease, renewals, lifetime } => {
-                self.start(shard, lease, LeaseTimer { at: now + lifetime, renewals, after_stall: Some(lifetime) });
+                self.start(
+                    shard,
+                    lease,
+                    LeaseTimer { at: now + lifetime, renewals, after_stall: Some(lifetime) },
+                );
             }
             Effect::Ended { lease } => self.stop(shard, lease),
             Effect::Changed(_) | Effect::ReaderBegan { .. } | Effect::ReaderEnded { .. } => {}
@@ -94,7 +98,11 @@ impl Timers {
         while let Some(&(at, shard, lease)) = self.order.first().filter(|(at, ..)| *at <= now) {
             let LeaseTimer { renewals, after_stall, .. } = self.running[&(shard, lease)];
             let again = after_stall.filter(|_| now - at > STALL);
-            self.start(shard, lease, LeaseTimer { at: now + again.unwrap_or(RETRY), renewals, after_stall: None });
+            self.start(
+                shard,
+                lease,
+                LeaseTimer { at: now + again.unwrap_or(RETRY), renewals, after_stall: None },
+            );
             if again.is_none() {
                 let op = Some(pb::write_op::Op::ExpireLease(pb::ExpireLease { lease, renewals }));
                 let chosen = pb::ChosenOp { op: Some(pb::WriteOp { op }), ..Default::default() };

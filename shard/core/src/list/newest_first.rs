@@ -10,7 +10,7 @@ use bytes::Bytes;
 use eggs_machine::{Row, Table, TableError};
 use eggs_proto::{InodeId, Time};
 
-use super::{ListPageBuilder, BATCH_ROWS_MAX, RowCursor, SEEK_ROWS, dead_parts};
+use super::{BATCH_ROWS_MAX, ListPageBuilder, RowCursor, SEEK_ROWS, dead_parts};
 use crate::schema;
 
 /// A time range with more deaths than this is split in half.

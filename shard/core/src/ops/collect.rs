@@ -54,7 +54,9 @@ fn collect(
     let death = DeadEdgeRef { directory, name: &named.name, died_at: Time(named.died_at) };
     let row = match context.dead_edge(death, named.target, TransactionId(0)) {
         Ok(row) => row,
-        Err(OpError::Refused(error)) if error.code == ShardError::NotFound.code() => return Ok(CollectOutcome::Absent),
+        Err(OpError::Refused(error)) if error.code == ShardError::NotFound.code() => {
+            return Ok(CollectOutcome::Absent);
+        }
         Err(OpError::Refused(_)) => return Ok(CollectOutcome::Left),
         Err(error) => return Err(error),
     };

@@ -9,7 +9,11 @@ use eggs_proto::{InodeType, ServiceError, ShardError, pb};
 use crate::context::{Answer, ApplyContext};
 use crate::eden::{GARBAGE_BLOCKS_MAX, check_place, garbage, sums};
 
-pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: pb::ExtendEden, choices: &pb::ChosenOp) -> Answer {
+pub(crate) fn apply(
+    context: &mut ApplyContext<'_, '_>,
+    op: pb::ExtendEden,
+    choices: &pb::ChosenOp,
+) -> Answer {
     if op.is_aside {
         return place_staged(context, op, choices);
     }

@@ -121,7 +121,11 @@ fn finish(
 
 /// Lists the blocks that were replaced during writing under a separate, already expired eden file, because
 /// they may contain data. Loans that no piece uses are listed there too.
-fn keep_garbage(context: &mut ApplyContext<'_, '_>, file: InodeId, row: &mut pb::EdenRow) -> Result<(), OpError> {
+fn keep_garbage(
+    context: &mut ApplyContext<'_, '_>,
+    file: InodeId,
+    row: &mut pb::EdenRow,
+) -> Result<(), OpError> {
     if row.garbage.is_empty() && row.unused_lenders.is_empty() {
         return Ok(());
     }

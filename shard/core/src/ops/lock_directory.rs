@@ -30,7 +30,10 @@ pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::LockDirectory) 
 }
 
 /// Loads a directory that is removed and not locked by any transaction.
-pub(crate) fn removed(context: &ApplyContext<'_, '_>, id: u64) -> Result<(InodeId, pb::DirectoryRow), OpError> {
+pub(crate) fn removed(
+    context: &ApplyContext<'_, '_>,
+    id: u64,
+) -> Result<(InodeId, pb::DirectoryRow), OpError> {
     let id = local_directory(context.shard, id)?;
     let row: Option<pb::DirectoryRow> = schema::get(&*context.tx, &schema::directory_key(id))?;
     let row = row.ok_or_else(|| ShardError::NotFound.with(format_args!("directory {id}")))?;

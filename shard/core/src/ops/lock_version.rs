@@ -27,7 +27,8 @@ pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::LockVersion) ->
             .into());
     }
     // The collector has not planned for the end of a legal hold, which has no date.
-    let is_released = before.has_legal_hold && !state.has_legal_hold && matches!(version, VersionEdgeRow::Dead(..));
+    let is_released =
+        before.has_legal_hold && !state.has_legal_hold && matches!(version, VersionEdgeRow::Dead(..));
     context.set_version_state(directory, version, state)?;
     if is_owner {
         context.note_lock(InodeId(entry.target), state)?;

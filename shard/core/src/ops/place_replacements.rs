@@ -38,7 +38,11 @@ impl BlocksToReplace {
 }
 
 /// Loads the span, and checks that the blocks at the given indexes are the ones that the request names.
-pub(crate) fn blocks_to_replace(shard: ShardId, view: &dyn Table, op: &pb::PlaceReplacements) -> Result<BlocksToReplace, OpError> {
+pub(crate) fn blocks_to_replace(
+    shard: ShardId,
+    view: &dyn Table,
+    op: &pb::PlaceReplacements,
+) -> Result<BlocksToReplace, OpError> {
     let file = local(shard, op.file)?;
     blocks_of(view, file, op.offset, &op.indexes, &op.blocks)
 }

@@ -54,7 +54,10 @@ pub(crate) fn purge(context: &mut ApplyContext<'_, '_>, file: InodeId) -> Result
 }
 
 /// Purges all `files` that are nameless and have no loans, and then does the same for their lenders.
-pub(crate) fn purge_unlent(context: &mut ApplyContext<'_, '_>, mut files: Vec<InodeId>) -> Result<(), TableError> {
+pub(crate) fn purge_unlent(
+    context: &mut ApplyContext<'_, '_>,
+    mut files: Vec<InodeId>,
+) -> Result<(), TableError> {
     while let Some(file) = files.pop() {
         if let Some(row) = schema::get::<pb::FileRow, _>(&*context.tx, &schema::file_key(file))?
             && row.nameless

@@ -26,8 +26,10 @@ pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::Rename) -> Answ
     let new = pb::EdgeRow { target: target.0, came_from, version, ..Default::default() };
     let reply = context.link_as(directory, &op.new_name, new, old.as_ref())?;
     if version.is_some_and(|state| state.since != 0) {
-        context
-            .continue_version(DeadEdgeRef { directory, name: &op.old_name, died_at: context.time }, &op.new_name)?;
+        context.continue_version(
+            DeadEdgeRef { directory, name: &op.old_name, died_at: context.time },
+            &op.new_name,
+        )?;
     }
     context.touch(directory, row)?;
     Ok(reply)

@@ -5,7 +5,11 @@ use eggs_proto::{ServiceError, ShardError, pb};
 use crate::context::{Answer, ApplyContext};
 use crate::eden::{GARBAGE_BLOCKS_MAX, check_services, garbage, placed_blocks};
 
-pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::ReplaceBlocks, choices: &pb::ChosenOp) -> Answer {
+pub(crate) fn apply(
+    context: &mut ApplyContext<'_, '_>,
+    op: &pb::ReplaceBlocks,
+    choices: &pb::ChosenOp,
+) -> Answer {
     let (file, mut row) = context.writing(op.file, op.cookie)?;
     let garbage_capacity = GARBAGE_BLOCKS_MAX.saturating_sub(row.garbage.len());
     let blocks = pending_blocks(&mut row)?;

@@ -11,7 +11,11 @@ use crate::eden::{check_proven, garbage};
 use crate::ops::place_replacements::{BlocksToReplace, blocks_of};
 use crate::{block_index, schema};
 
-pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::SwapBlocks, choices: &pb::ChosenOp) -> Answer {
+pub(crate) fn apply(
+    context: &mut ApplyContext<'_, '_>,
+    op: &pb::SwapBlocks,
+    choices: &pb::ChosenOp,
+) -> Answer {
     let (eden, mut row) = context.eden(op.eden, op.cookie)?;
     let (Some(replacement), Some(pending)) = (row.replacement.take(), row.pending.take()) else {
         return Err(ShardError::BadSpan.with(format_args!("{eden} holds no copies of blocks")).into());

@@ -13,7 +13,11 @@ use crate::pieces;
 use crate::read::file_row;
 use crate::schema::{self, Key, ShardTable};
 
-pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::SwapContents, choices: &pb::ChosenOp) -> Answer {
+pub(crate) fn apply(
+    context: &mut ApplyContext<'_, '_>,
+    op: &pb::SwapContents,
+    choices: &pb::ChosenOp,
+) -> Answer {
     let file = context.local(op.file)?;
     // Compare the kind, because 0.1.0 replicas treat a pipe as a file too (SH-21).
     if file.kind() != Some(InodeType::File) {
@@ -90,7 +94,11 @@ fn exchange(
 }
 
 /// Stores the spans under another file, and returns their blocks.
-fn put(context: &mut ApplyContext<'_, '_>, file: InodeId, rows: &[Row]) -> Result<Vec<pb::Block>, TableError> {
+fn put(
+    context: &mut ApplyContext<'_, '_>,
+    file: InodeId,
+    rows: &[Row],
+) -> Result<Vec<pb::Block>, TableError> {
     let mut blocks = Vec::new();
     for (key, value) in rows {
         let Some(Key::Span(_, last)) = Key::parse(key) else {

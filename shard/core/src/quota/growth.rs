@@ -217,7 +217,8 @@ impl<'a> GrowthCalculator<'a> {
                 )?;
             }
             Op::HardLink(op) => {
-                let name = NewEntryName { directory: op.new_directory, name: &op.new_name, replace: op.replace };
+                let name =
+                    NewEntryName { directory: op.new_directory, name: &op.new_name, replace: op.replace };
                 let quotas = self.written(op.new_directory, found)?;
                 self.add_inode(&quotas, name, (op.directory, op.file), found)?;
             }
@@ -229,7 +230,8 @@ impl<'a> GrowthCalculator<'a> {
             }
             Op::DropVersion(op) => self.revive(op, found)?,
             Op::LocalMove(op) => {
-                let name = NewEntryName { directory: op.new_directory, name: &op.new_name, replace: op.replace };
+                let name =
+                    NewEntryName { directory: op.new_directory, name: &op.new_name, replace: op.replace };
                 let quotas = self.entered(op.old_directory, op.new_directory, found)?;
                 self.add_inode(&quotas, name, (op.old_directory, op.target), found)?;
             }

@@ -60,8 +60,13 @@ enum ChangeTarget<'a> {
 ///
 /// # Errors
 /// Fails if the state cannot be read.
-pub fn of(shard: ShardId, view: &dyn Table, command: &mut pb::ShardCommand) -> Result<CommandChanges, TableError> {
-    let mut search = ChangeCollector { shard, view, changes: CommandChanges::default(), made: BTreeSet::new() };
+pub fn of(
+    shard: ShardId,
+    view: &dyn Table,
+    command: &mut pb::ShardCommand,
+) -> Result<CommandChanges, TableError> {
+    let mut search =
+        ChangeCollector { shard, view, changes: CommandChanges::default(), made: BTreeSet::new() };
     let mut found = Vec::new();
     let mut refusals = Vec::new();
     for (index, chosen) in command.ops.iter().enumerate().filter(|(_, chosen)| chosen.refused.is_none()) {
@@ -84,7 +89,11 @@ pub fn of(shard: ShardId, view: &dyn Table, command: &mut pb::ShardCommand) -> R
     Ok(search.changes)
 }
 
-fn names_foreign(view: &dyn Table, rights: Rights<'_>, subjects: &[ChangeTarget<'_>]) -> Result<bool, TableError> {
+fn names_foreign(
+    view: &dyn Table,
+    rights: Rights<'_>,
+    subjects: &[ChangeTarget<'_>],
+) -> Result<bool, TableError> {
     for &subject in subjects {
         let id = match subject {
             ChangeTarget::Directory(id)

@@ -165,7 +165,8 @@ impl ShardReaders {
 
     /// Returns whether a reader is eligible for holds at all.
     pub fn may_ask(&self, reader: pb::Reader, user: u64) -> bool {
-        self.authenticated(reader).is_some_and(|known| known.user == user) && !self.inherited.contains(&reader.lease)
+        self.authenticated(reader).is_some_and(|known| known.user == user)
+            && !self.inherited.contains(&reader.lease)
     }
 
     pub fn holds(&self, lease: u64, directory: InodeId) -> bool {
@@ -197,8 +198,9 @@ impl ShardReaders {
         wakes: &mut Vec<Wake>,
     ) -> Result<bool, ShardError> {
         let pb::Reader { lease, token } = op.reader.unwrap_or_default();
-        let is_valid =
-            |reader: &&mut ReaderLeaseState| reader.token == token && reader.user == user && !reader.is_ending;
+        let is_valid = |reader: &&mut ReaderLeaseState| {
+            reader.token == token && reader.user == user && !reader.is_ending
+        };
         let reader = self.readers.get_mut(&lease).filter(is_valid).ok_or(ShardError::LeaseEnded)?;
         reader.until = now + READER_LEASE;
         if op.session != self.session {

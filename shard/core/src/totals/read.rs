@@ -68,7 +68,11 @@ fn of_link(view: &dyn Table, link: InodeId, anchor: InodeId) -> Result<Totals, T
     Ok(Totals { past_files, past_bytes, pinned_bytes, deleted_at, ..living })
 }
 
-pub(crate) fn get(shard: ShardId, view: &dyn Table, op: &pb::GetTotals) -> Result<pb::GetTotalsReply, OpError> {
+pub(crate) fn get(
+    shard: ShardId,
+    view: &dyn Table,
+    op: &pb::GetTotals,
+) -> Result<pb::GetTotalsReply, OpError> {
     if op.inodes.len() > PAGE_ENTRIES_MAX as usize {
         return Err(ShardError::Malformed.with(format_args!("{} inodes", op.inodes.len())).into());
     }

@@ -151,7 +151,9 @@ fn sh_4_removed_directories_and_owners() {
     });
     let owner = |id: InodeId| move |row: &mut pb::DirectoryRow| row.owner = id.0;
     expect("SH-4", |fixture| fixture.change(schema::directory_key(InodeId::ROOT), owner(InodeId::NULL)));
-    expect("SH-4", |fixture| fixture.change(schema::directory_key(fixture.directory), owner(fixture.directory)));
+    expect("SH-4", |fixture| {
+        fixture.change(schema::directory_key(fixture.directory), owner(fixture.directory))
+    });
     expect("SH-4", |fixture| fixture.change(schema::directory_key(fixture.directory), owner(fixture.file)));
 }
 
@@ -186,7 +188,9 @@ fn sh_5_intervals() {
 
 #[test]
 fn sh_6_published_or_in_writing() {
-    expect("SH-6", |fixture| fixture.put(schema::file_key(fixture.eden), pb::FileRow::default().encode_to_vec()));
+    expect("SH-6", |fixture| {
+        fixture.put(schema::file_key(fixture.eden), pb::FileRow::default().encode_to_vec())
+    });
     expect("SH-6", |fixture| {
         fixture.delete(schema::file_key(fixture.file));
     });
@@ -211,12 +215,17 @@ fn sh_7_contents() {
         fixture.change(schema::span_key(fixture.file, 2), |span: &mut pb::Span| span.inline = "bad".into());
     });
     expect("SH-7", |fixture| fixture.delete(schema::span_key(fixture.file, 2)));
-    expect("SH-7", |fixture| fixture.change(schema::file_key(fixture.file), |row: &mut pb::FileRow| row.size = 4));
-    expect("SH-7", |fixture| fixture.change(schema::file_key(fixture.file), |row: &mut pb::FileRow| row.crc = 4));
+    expect("SH-7", |fixture| {
+        fixture.change(schema::file_key(fixture.file), |row: &mut pb::FileRow| row.size = 4)
+    });
+    expect("SH-7", |fixture| {
+        fixture.change(schema::file_key(fixture.file), |row: &mut pb::FileRow| row.crc = 4)
+    });
     expect("SH-7", |fixture| {
         let pipe = fixture.file.of_special_file(SpecialFile::Fifo);
         let crc = crc(b"1");
-        fixture.put(schema::file_key(pipe), pb::FileRow { size: 1, crc, ..Default::default() }.encode_to_vec());
+        fixture
+            .put(schema::file_key(pipe), pb::FileRow { size: 1, crc, ..Default::default() }.encode_to_vec());
         let size = 1;
         let storage_class = 1;
         let inline = "1".into();
@@ -232,7 +241,9 @@ fn sh_7_contents() {
 #[test]
 fn sh_8_counts_of_blocks() {
     expect("SH-8", |fixture| fixture.delete(fixture.first(b'B')));
-    expect("SH-8", |fixture| fixture.change(fixture.first(b'B'), |row: &mut pb::BlockCountRow| row.blocks += 1));
+    expect("SH-8", |fixture| {
+        fixture.change(fixture.first(b'B'), |row: &mut pb::BlockCountRow| row.blocks += 1)
+    });
     expect("SH-8", |fixture| {
         let row = pb::BlockCountRow { blocks: 1 };
         fixture.put(schema::blocks_key(BlockServiceId(1), fixture.file), row.encode_to_vec());

@@ -276,7 +276,8 @@ fn new_directories_leave_a_shard_that_has_enough() {
     assert_eq!(make(&mut shard, "b"), (BASE_ALLOWANCE + 1, Placing::Leaves));
     assert_eq!((said(&shard, ROOT), said(&shard, d)), (Placing::Spreads, Placing::Leaves));
     // The other shards now have the same weight.
-    let place = pb::GroupPlace { group: 2, leader: 1, alive: true, weight: BASE_ALLOWANCE, ..Default::default() };
+    let place =
+        pb::GroupPlace { group: 2, leader: 1, alive: true, weight: BASE_ALLOWANCE, ..Default::default() };
     let map = pb::ClusterMapReply { groups: vec![place], ..Default::default() };
     let alone = std::mem::replace(&mut shard.cluster, Cluster::from_map(&map));
     assert_eq!(said(&shard, d), Placing::Stays);

@@ -13,7 +13,7 @@ use eggs_proto::pb::shard_request::Op as Read;
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::pb::write_result::Result as Answer;
 use eggs_proto::{ShardError, pb};
-use eggs_shard_core::shared_holds::{SharedHoldAdmission, AdmittedWrite, SharedHolds, Wake};
+use eggs_shard_core::shared_holds::{AdmittedWrite, SharedHoldAdmission, SharedHolds, Wake};
 
 use crate::support::*;
 

@@ -92,8 +92,10 @@ impl BackupSummary {
             let block_service = bucket.block_service;
             reported.push(pb::BackupPlace { block_service, since: now.0, ..Default::default() });
         }
-        let mut places =
-            reported.into_iter().filter_map(|place| BackupLocationStatus::of(map, place, now)).collect::<Vec<_>>();
+        let mut places = reported
+            .into_iter()
+            .filter_map(|place| BackupLocationStatus::of(map, place, now))
+            .collect::<Vec<_>>();
         places.sort_by(|a, b| (a.is_bucket, &a.host, &a.path).cmp(&(b.is_bucket, &b.host, &b.path)));
         Some(BackupSummary {
             places,

@@ -11,7 +11,7 @@ use eggs_proto::text::{count, duration, utc_minute};
 use eggs_proto::{Time, pb};
 
 use super::{Finding, Severity, names};
-use crate::backups::{BackupSummary, Drill, BackupLocationStatus};
+use crate::backups::{BackupLocationStatus, BackupSummary, Drill};
 use crate::{Kind, State};
 
 const STATUS: &str = "eggsctl backup status";

@@ -37,8 +37,9 @@ fn low_parity(map: &pb::ClusterMapReply, hardware: &Hardware) -> Option<Finding>
         shape.spare_drives() >= hardware.goal(DiskPool::of_shape(shape)).parity
             && (is_away || can_improve(shape, hardware))
     };
-    let weak =
-        shapes(map).filter(|(shape, _)| hardware.is_weak(shape) && !is_reported_elsewhere(shape)).collect::<Vec<_>>();
+    let weak = shapes(map)
+        .filter(|(shape, _)| hardware.is_weak(shape) && !is_reported_elsewhere(shape))
+        .collect::<Vec<_>>();
     let (weakest, _) = weak.iter().min_by_key(|(shape, _)| shape.spare_drives())?;
     let spans = weak.iter().map(|(_, spans)| *spans).fold(0, u64::saturating_add);
     let title = format!("{} too little redundancy", count(spans, "span has", "spans have"));

@@ -9,7 +9,7 @@ use eggs_proto::{GroupId, StoreId, Time, TransactionId, pb};
 use pb::StoreKind;
 
 use super::{Finding, NAMED_MAX, Severity, names};
-use crate::backups::{BackupSummary, BackupLocationStatus};
+use crate::backups::{BackupLocationStatus, BackupSummary};
 use crate::{Kind, State, View, awaits_leader, groups_of};
 
 /// A slow transaction degrades the cluster after this time.

@@ -54,7 +54,10 @@ impl ProblemWatcher {
         let present = problems::find(map, &open);
         for key in present.keys().chain(open.keys()) {
             if !self.0.contains_key(key) {
-                self.0.insert(key.clone(), ProblemObservation { is_present: true, changed: (now, time), ends: 0 });
+                self.0.insert(
+                    key.clone(),
+                    ProblemObservation { is_present: true, changed: (now, time), ends: 0 },
+                );
             }
         }
         let mut events = Vec::new();

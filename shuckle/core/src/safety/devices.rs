@@ -11,7 +11,7 @@ use eggs_proto::{flags, pb};
 use eggs_rules::hardware::DiskPool;
 
 use super::blocks_on;
-use crate::backups::{BackupSummary, BackupLocationStatus};
+use crate::backups::{BackupLocationStatus, BackupSummary};
 
 /// The physical devices of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -72,9 +72,14 @@ impl Devices {
         let outlives = |place: &&BackupLocationStatus| {
             has_blocks_left && disks.iter().any(|disk| disk.id == place.id.0 && is_elsewhere(disk))
         };
-        let on_disk =
-            backups.iter().flat_map(BackupSummary::disks).filter(outlives).filter_map(|place| place.age).min();
-        let in_bucket = || Some(RecoveryBackup { age: bucket?.contents_age?, bucket: Some(bucket?.path.clone()) });
+        let on_disk = backups
+            .iter()
+            .flat_map(BackupSummary::disks)
+            .filter(outlives)
+            .filter_map(|place| place.age)
+            .min();
+        let in_bucket =
+            || Some(RecoveryBackup { age: bucket?.contents_age?, bucket: Some(bucket?.path.clone()) });
         let restore = on_disk.map(|age| RecoveryBackup { age, bucket: None }).or_else(in_bucket);
         let spare_of =
             |shape: &pb::Shape| spare(shape, devices.values()).unwrap_or(u32::MAX).min(shape.spare_disks());

@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use eggs_client::{Client, Directory};
 use tokio_util::sync::CancellationToken;
 
-use super::import::{DIRECTORIES_IN_TREE, FILES_IN_DIRECTORY, FILES_IN_TREE, ClusterUsage};
+use super::import::{ClusterUsage, DIRECTORIES_IN_TREE, FILES_IN_DIRECTORY, FILES_IN_TREE};
 use super::{FILE_BYTES, Run};
 use crate::cluster::Cluster;
 use crate::load::new_directory;

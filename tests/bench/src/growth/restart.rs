@@ -24,12 +24,15 @@ pub(super) enum ShutdownKind {
 }
 
 pub(super) async fn run(run: &mut Run<'_>, mut cluster: Cluster) -> Result<Cluster> {
-    for (name, end) in [("stop", ShutdownKind::Stop), ("kill", ShutdownKind::Kill), ("cut", ShutdownKind::PowerCut)] {
+    for (name, end) in
+        [("stop", ShutdownKind::Stop), ("kill", ShutdownKind::Kill), ("cut", ShutdownKind::PowerCut)]
+    {
         let client = cluster.client().await?;
         let directory = new_directory(&client, &format!("/bulk/{name}")).await?;
         put_many(&directory, small_files(0, FILES_IN_DIRECTORY, plain_name)).await?;
         client.close().await;
-        cluster = restart_and_measure(run, cluster, end, &format!("start_{name}"), "/bulk/0/0/file-0").await?;
+        cluster =
+            restart_and_measure(run, cluster, end, &format!("start_{name}"), "/bulk/0/0/file-0").await?;
     }
     Ok(cluster)
 }

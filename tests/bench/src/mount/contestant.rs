@@ -105,7 +105,11 @@ impl Contestant {
     }
 
     fn guarded<T>(&self, time: Duration, work: impl FnOnce() -> Result<T>) -> Result<T> {
-        if self.is_on_this_host() { guarded(Path::new(&self.root), time + GRACE_PERIOD, work) } else { work() }
+        if self.is_on_this_host() {
+            guarded(Path::new(&self.root), time + GRACE_PERIOD, work)
+        } else {
+            work()
+        }
     }
 }
 

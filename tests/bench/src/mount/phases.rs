@@ -221,6 +221,12 @@ const CONTENTS: [Phase; 5] = {
         write,
         Phase { row: "read_1gib", is_cold: true, operation: read, ..write },
         // Reads from the kernel's page cache.
-        Phase { row: "reread_1gib", is_in_library: false, rival: RatioBaseline::Beside, operation: read, ..write },
+        Phase {
+            row: "reread_1gib",
+            is_in_library: false,
+            rival: RatioBaseline::Beside,
+            operation: read,
+            ..write
+        },
     ]
 };

@@ -79,7 +79,9 @@ impl Hosts {
             .map(|(host, part)| u64::from_str_radix(&self.store(*host, part), 16).expect("a store"))
             .collect();
         let is_heard_of = |id: &u64| {
-            let fresh = |at: u64| map.now.saturating_sub(at) < u64::try_from(HEARTBEAT_AGE_MAX.as_nanos()).unwrap_or(0);
+            let fresh = |at: u64| {
+                map.now.saturating_sub(at) < u64::try_from(HEARTBEAT_AGE_MAX.as_nanos()).unwrap_or(0)
+            };
             map.stores.iter().any(|store| store.id == *id && store.alive && fresh(store.last_seen))
         };
         if let Some(silent) = now.iter().find(|id| !is_heard_of(id)) {

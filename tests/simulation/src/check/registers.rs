@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use eggs_proto::InodeId;
 
 use super::edges::Change;
-use super::linear::{RegisterAction, Operation, LinearizabilityResult, search};
+use super::linear::{LinearizabilityResult, Operation, RegisterAction, search};
 use crate::client::workload::MODE_BITS;
 use crate::history::{Claim, Edge, Expect, History, Outcome};
 
@@ -43,7 +43,13 @@ pub(crate) fn check(
 }
 
 impl LinearizabilityStats {
-    fn take(&mut self, what: &str, operations: usize, verdict: LinearizabilityResult, wrong: &mut Vec<String>) {
+    fn take(
+        &mut self,
+        what: &str,
+        operations: usize,
+        verdict: LinearizabilityResult,
+        wrong: &mut Vec<String>,
+    ) {
         self.registers += 1;
         self.operations += operations;
         match verdict {

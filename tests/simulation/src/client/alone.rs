@@ -29,8 +29,14 @@ pub(crate) enum DirectoryOpRoute {
 
 impl Calls {
     /// Runs a directory operation and returns the result in the coordinator's format.
-    pub async fn cross(&self, op: Op, way: DirectoryOpRoute, until: u64) -> Result<Result<Answer, CrossdirError>, GaveUp> {
-        let alone = way == DirectoryOpRoute::Alone || (way == DirectoryOpRoute::Any && self.port.chance(ALONE));
+    pub async fn cross(
+        &self,
+        op: Op,
+        way: DirectoryOpRoute,
+        until: u64,
+    ) -> Result<Result<Answer, CrossdirError>, GaveUp> {
+        let alone =
+            way == DirectoryOpRoute::Alone || (way == DirectoryOpRoute::Any && self.port.chance(ALONE));
         if alone
             && self.is_raised().await
             && let Some((shard, write)) = on_one_shard(&op)

@@ -110,7 +110,13 @@ impl BackupRunner {
         let promises =
             RefCell::new(common.bucket_id().map(|id| (id, BackupPromise::default())).into_iter().collect());
         let line = BackupContext { calls, common, role, review: Rc::default() };
-        Rc::new(BackupRunner { line, promises, writers: RefCell::default(), began: Cell::default(), restripes })
+        Rc::new(BackupRunner {
+            line,
+            promises,
+            writers: RefCell::default(),
+            began: Cell::default(),
+            restripes,
+        })
     }
 
     /// Whether the bucket gets the contents of files.

@@ -614,7 +614,12 @@ impl Calls {
 
     /// Returns the state of a name locked by a move or an exchange, as of `at` (or now, if `at` is `None`).
     /// Returns `None` if the transaction has finished, in which case the caller should read the name again.
-    pub async fn fate(&self, transaction: u64, at: Option<Time>, until: u64) -> Result<Option<LockedNameState>, GaveUp> {
+    pub async fn fate(
+        &self,
+        transaction: u64,
+        at: Option<Time>,
+        until: u64,
+    ) -> Result<Option<LockedNameState>, GaveUp> {
         let op = CrossdirOp::ResolveMove(pb::ResolveMove { transaction });
         match self.crossdir_in(NO_IDS, &op, until).await? {
             Ok(CrossdirAnswer::ResolveMove(reply)) => {

@@ -198,7 +198,11 @@ impl Collector {
         Ok(Round { pins, ways, now, grace_ns, level, effort, until })
     }
 
-    async fn look_at<'a>(&self, round: &'a Round, directory: InodeId) -> Result<DirectoryVisitState<'a>, GaveUp> {
+    async fn look_at<'a>(
+        &self,
+        round: &'a Round,
+        directory: InodeId,
+    ) -> Result<DirectoryVisitState<'a>, GaveUp> {
         let mut places = self.client.calls.places(directory, round.until).await?;
         for (moved, over) in places.take_over(directory, &round.pins, &round.ways, round.now, round.grace_ns)
         {
@@ -321,7 +325,8 @@ impl Collector {
             }
         }
         let steps = here.chunks(look.round.effort.step_entries() / PAGE_SIZE_DIVISOR);
-        look.planned = (are_last && steps.len() == 1).then(|| self.reported_next_visit(look.round, look.visit.soonest()));
+        look.planned = (are_last && steps.len() == 1)
+            .then(|| self.reported_next_visit(look.round, look.visit.soonest()));
         for batch in steps {
             self.collect(look, batch).await?;
         }
@@ -376,7 +381,11 @@ impl Collector {
         Ok(())
     }
 
-    async fn collect(&self, look: &mut DirectoryVisitState<'_>, batch: &[(u32, Claim, pb::Entry)]) -> Result<(), GaveUp> {
+    async fn collect(
+        &self,
+        look: &mut DirectoryVisitState<'_>,
+        batch: &[(u32, Claim, pb::Entry)],
+    ) -> Result<(), GaveUp> {
         let death = |(_, _, entry): &(u32, Claim, pb::Entry)| pb::CollectedDeath {
             name: entry.name.clone(),
             died_at: entry.died_at,

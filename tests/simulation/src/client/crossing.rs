@@ -19,7 +19,12 @@ impl Workload {
     }
 
     /// Sends the operation `id`. If there is no reply, ends the operation and returns `None`.
-    async fn cross(&self, id: u32, op: Op, way: DirectoryOpRoute) -> Option<Result<CrossdirAnswer, CrossdirError>> {
+    async fn cross(
+        &self,
+        id: u32,
+        op: Op,
+        way: DirectoryOpRoute,
+    ) -> Option<Result<CrossdirAnswer, CrossdirError>> {
         self.calls.cross(op, way, self.calls.patience()).await.map_err(|GaveUp| self.gave_up(id)).ok()
     }
 
@@ -118,7 +123,11 @@ impl Workload {
     }
 
     /// Removes a directory. Returns the instant of its death if the removal was acknowledged.
-    pub(super) async fn remove(&self, (edge, target): (Edge, InodeId), way: DirectoryOpRoute) -> Option<Time> {
+    pub(super) async fn remove(
+        &self,
+        (edge, target): (Edge, InodeId),
+        way: DirectoryOpRoute,
+    ) -> Option<Time> {
         let id = self.begin_remove(&edge, target);
         let op = rmdir_of(&edge, target);
         let answer = self.cross(id, op, way).await?;

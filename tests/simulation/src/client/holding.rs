@@ -456,7 +456,8 @@ impl Session<'_> {
     async fn competitor_puts(&mut self, holder_runs: bool) -> Option<()> {
         let name = self.some_name("r");
         let put = Op::PutSmall(self.put(&name));
-        let Written::Link(_) = self.run_competitor(holder_runs, self.workload.send(self.directory, put, 0)).await?
+        let Written::Link(_) =
+            self.run_competitor(holder_runs, self.workload.send(self.directory, put, 0)).await?
         else {
             return None;
         };

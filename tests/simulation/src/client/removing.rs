@@ -24,7 +24,8 @@ impl Workload {
         }
         if let Some(target) = self.find(&files[0]).await {
             let new = self.trap_name(edge.directory);
-            self.move_to((files[0].clone(), target), new, pb::Replace::Refuse, DirectoryOpRoute::Coordinator).await;
+            self.move_to((files[0].clone(), target), new, pb::Replace::Refuse, DirectoryOpRoute::Coordinator)
+                .await;
         }
         let rmdir = rmdir_of(&edge, directory);
         // The coordinator may have made the directory, on another shard.

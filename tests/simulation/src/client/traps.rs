@@ -133,7 +133,9 @@ impl Workload {
 
     /// Removes a directory and undeletes it in another one.
     async fn remove_and_undelete_in(&self, (edge, target): CreatedDirectory, directory: InodeId) {
-        let Some(died_at) = self.remove((edge.clone(), target), DirectoryOpRoute::Alone).await else { return };
+        let Some(died_at) = self.remove((edge.clone(), target), DirectoryOpRoute::Alone).await else {
+            return;
+        };
         let death = Death { edge, target, created_at: Time::ZERO, died_at, owned: true };
         self.undelete_as(death, self.trap_name(directory)).await;
     }

@@ -22,7 +22,7 @@ use super::files::NewFile;
 use super::keys::Shown;
 use super::workload::{SMALL_BYTES_MAX, Workload};
 use crate::bug::Bug;
-use crate::check::versions::{Key, BucketRetention};
+use crate::check::versions::{BucketRetention, Key};
 use crate::history::{Edge, Outcome, contents};
 use crate::kernel::{MILLISECOND, SECOND};
 use crate::violation::{Check, Violation};
@@ -30,7 +30,8 @@ use crate::violation::{Check, Violation};
 /// Maximum number of keys that clients modify at the same time.
 const BUSY_MAX: usize = 3;
 /// Regimes assigned to new keys in rotation.
-const REGIMES: [BucketRetention; 4] = [BucketRetention::Lasting, BucketRetention::Expiring, BucketRetention::Lasting, BucketRetention::Brief];
+const REGIMES: [BucketRetention; 4] =
+    [BucketRetention::Lasting, BucketRetention::Expiring, BucketRetention::Lasting, BucketRetention::Brief];
 /// A duration longer than any run, including its clock jumps.
 const LONG: u64 = 30 * 24 * 3600 * SECOND;
 /// Retention of [`BucketRetention::Brief`], and duration of locks that expire within a run.
@@ -141,7 +142,8 @@ impl Workload {
     /// Runs the scenario that triggers the planted bug, on a key that no other client modifies.
     async fn play_trap(&self) -> Option<()> {
         let bug = self.port().cluster.bug?;
-        let regime = if bug == Bug::ExpireAnyVersion { BucketRetention::Expiring } else { BucketRetention::Lasting };
+        let regime =
+            if bug == Bug::ExpireAnyVersion { BucketRetention::Expiring } else { BucketRetention::Lasting };
         let key = self.new_key(regime).await?;
         self.put_version(&key).await?;
         self.put_version(&key).await?;

@@ -180,8 +180,10 @@ impl BlockHost {
             self.changes += 1;
             let is_early = self.cluster.bug == Some(Bug::ProofBeforePut);
             let proof = is_early.then(|| Bytes::copy_from_slice(&admission.proof));
-            self.putting
-                .insert(number, PendingBucketWrite { from: request.from, tag: request.tag, bucket, admission, bytes });
+            self.putting.insert(
+                number,
+                PendingBucketWrite { from: request.from, tag: request.tag, bucket, admission, bytes },
+            );
             self.next_step(kernel, number);
             return Ok(proof);
         }
@@ -235,7 +237,8 @@ impl BlockHost {
             let reply = self.serve_file(place, op);
             return self.me.reply(kernel, from, tag, Rpc::Backup, vec![encode(&reply)]);
         }
-        if let Some(PendingBucketWrite { from, tag, bucket, admission, bytes }) = self.putting.remove(&number) {
+        if let Some(PendingBucketWrite { from, tag, bucket, admission, bytes }) = self.putting.remove(&number)
+        {
             let stored = bucket.borrow_mut().put(admission.block, bytes);
             let reply =
                 write_reply(self.now(kernel), stored.map(|()| Bytes::copy_from_slice(&admission.proof)));

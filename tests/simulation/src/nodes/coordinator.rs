@@ -28,8 +28,8 @@ use eggs_wire_core::replies;
 use prost::Message;
 
 use super::{
-    PendingRequest, START_REQUESTS_TAG, Cluster, NodeContext, Process, RegistryConnection, decode, encode, go_on, node_at, purge_check,
-    reply_header, request_header, whole_map, encode_attempt,
+    Cluster, NodeContext, PendingRequest, Process, RegistryConnection, START_REQUESTS_TAG, decode, encode,
+    encode_attempt, go_on, node_at, purge_check, reply_header, request_header, whole_map,
 };
 use crate::bug::Bug;
 use crate::client::port::Port;
@@ -346,7 +346,13 @@ impl Coordinator {
         }
     }
 
-    fn ask(&mut self, kernel: &mut Kernel, shard: ShardId, op: pb::shard_request::Op, asked: SimulatedStepRequest) {
+    fn ask(
+        &mut self,
+        kernel: &mut Kernel,
+        shard: ShardId,
+        op: pb::shard_request::Op,
+        asked: SimulatedStepRequest,
+    ) {
         let now = self.now(kernel);
         let header = request_header(&self.cluster, now, true);
         let request =

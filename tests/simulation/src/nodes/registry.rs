@@ -171,7 +171,9 @@ impl Registry {
         Ok(match offered? {
             ProposalOutcome::Proposed => None,
             ProposalOutcome::Repeated(first) => Some(result_of(first)),
-            ProposalOutcome::Refused(error) => self.read(kernel, waiter, RegistryLeaderRead::Refusal(error))?,
+            ProposalOutcome::Refused(error) => {
+                self.read(kernel, waiter, RegistryLeaderRead::Refusal(error))?
+            }
             ProposalOutcome::Busy => Some(Answer::Error(RegistryError::Busy.bare())),
             ProposalOutcome::NotLeader => Some(self.not_leader()),
         })
@@ -243,7 +245,11 @@ impl Registry {
     }
 
     /// Handles the output of one half of a turn.
-    fn handle_turn_output(&mut self, kernel: &mut Kernel, turned: TurnOutput<Infallible>) -> Result<(), String> {
+    fn handle_turn_output(
+        &mut self,
+        kernel: &mut Kernel,
+        turned: TurnOutput<Infallible>,
+    ) -> Result<(), String> {
         for (waiter, answer) in turned.answers {
             let Some(waiter) = waiter else { continue };
             let result = match answer.applied {
@@ -282,7 +288,8 @@ impl Registry {
 
     /// Returns this registry's cluster map, if it is the leader.
     pub fn map(&self, kernel: &Kernel) -> Option<pb::ClusterMapReply> {
-        let mut map = self.health.as_ref()?.map(self.store.view(GROUP)?, self.monotonic_time(kernel), false).ok()?;
+        let mut map =
+            self.health.as_ref()?.map(self.store.view(GROUP)?, self.monotonic_time(kernel), false).ok()?;
         if self.cluster.bug == Some(Bug::PassesStay) {
             map.access.iter_mut().for_each(|access| access.removed.clear());
         }

@@ -55,8 +55,10 @@ impl World {
             envelope.parts[0] = encode(&request);
             let here = Envelope { from: me, tag: self.kernel.tag(), ..envelope.clone() };
             let until = self.kernel.now + ANSWER_MAX;
-            self.passing
-                .insert((me, here.tag), ForwardedRequest { request: envelope, group, life, until, leader: None });
+            self.passing.insert(
+                (me, here.tag),
+                ForwardedRequest { request: envelope, group, life, until, leader: None },
+            );
             return Some(here);
         }
         let Some(passing) = self.passing.remove(&(me, envelope.tag)) else { return Some(envelope) };

@@ -28,7 +28,9 @@ use eggs_shard_core::{Admitted, ShardMachine, admit, check_room};
 use prost::Message;
 use rand::RngCore;
 
-use super::{Cluster, NodeContext, Process, RegistryConnection, decode, encode, purge_check, reply_header, whole_map};
+use super::{
+    Cluster, NodeContext, Process, RegistryConnection, decode, encode, purge_check, reply_header, whole_map,
+};
 use crate::bug::backups::lacks_clock;
 use crate::bug::{Bug, BuggyShard};
 use crate::kernel::{Envelope, Kernel, MILLISECOND, Rpc, Timer};
@@ -273,7 +275,10 @@ impl ShardStore {
         match op {
             Op::Write(write) => {
                 let came = self.me.now(kernel).monotonic;
-                self.write(kernel, PendingShardWrite { waiter, shard, header, authorized, write, checked, came })
+                self.write(
+                    kernel,
+                    PendingShardWrite { waiter, shard, header, authorized, write, checked, came },
+                )
             }
             Op::ReadLog(op) => Ok(match self.store.read_log(kernel, &self.me, shard.into(), op, waiter) {
                 Ok(()) => None,
@@ -330,7 +335,11 @@ impl ShardStore {
     }
 
     /// Answers a read that is no longer waiting for consensus.
-    fn end(&mut self, kernel: &mut Kernel, Ended { mut read, result }: Ended<PendingShardRead>) -> Result<(), String> {
+    fn end(
+        &mut self,
+        kernel: &mut Kernel,
+        Ended { mut read, result }: Ended<PendingShardRead>,
+    ) -> Result<(), String> {
         let waiter = read.waiter;
         let shard = read.shard;
         let shared = read.shared.take().filter(|_| result.is_ok());
@@ -447,7 +456,9 @@ impl ShardStore {
         }
         match (admission, &offered) {
             (Some(SharedHoldAdmission::Wait(until)), _) => return Ok(self.hold_back(kernel, writing, until)),
-            (Some(SharedHoldAdmission::Propose(flight)), ProposalOutcome::Proposed) => self.readers.proposed(waiter, flight),
+            (Some(SharedHoldAdmission::Propose(flight)), ProposalOutcome::Proposed) => {
+                self.readers.proposed(waiter, flight)
+            }
             _ => {}
         }
         match offered {

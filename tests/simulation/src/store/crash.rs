@@ -53,12 +53,21 @@ impl<M: Machine + Clone + 'static> Store<M> {
     }
 
     /// Like [`Store::open`], but opens all groups immediately, without workers.
-    pub(super) fn open_without_workers(&mut self, kernel: &mut Kernel, me: &NodeContext) -> Result<(), String> {
+    pub(super) fn open_without_workers(
+        &mut self,
+        kernel: &mut Kernel,
+        me: &NodeContext,
+    ) -> Result<(), String> {
         self.has_workers = false;
         self.open_stores(kernel, me, false)
     }
 
-    fn open_stores(&mut self, kernel: &mut Kernel, me: &NodeContext, may_be_large: bool) -> Result<(), String> {
+    fn open_stores(
+        &mut self,
+        kernel: &mut Kernel,
+        me: &NodeContext,
+        may_be_large: bool,
+    ) -> Result<(), String> {
         let Some((log, mut state, snapshots)) = self.stores.take() else { return Err("is open".to_owned()) };
         // Damage found by a deferred check terminates the process, and the next start then checks all groups
         // up front.

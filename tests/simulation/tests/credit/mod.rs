@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use eggs_proto::pb::Amount;
 use eggs_proto::{InodeId, Time, pb};
-use eggs_shard_core::quota::{Charge, Purse, Spender, QuotaVerdict};
+use eggs_shard_core::quota::{Charge, Purse, QuotaVerdict, Spender};
 use eggs_shuckle_core::credit::QuotaKeeper;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;

@@ -1,7 +1,7 @@
 //! Kills the controller in the middle of an operation. The mock Kubernetes API blocks it at a known step.
 
 use eggs_csi::controller::call;
-use eggs_csi::grpc::{UnixGrpcClient, Code};
+use eggs_csi::grpc::{Code, UnixGrpcClient};
 use eggs_csi::pb;
 use eggs_csi::pb::volume_capability::access_mode::Mode;
 use eggs_tests::{TOO_LONG, until};

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use eggs_client::Client;
 use eggs_csi::controller::call;
-use eggs_csi::grpc::{UnixGrpcClient, Message, Status};
+use eggs_csi::grpc::{Message, Status, UnixGrpcClient};
 use eggs_csi::pb::volume_capability::access_mode::Mode;
 use eggs_csi::pb::volume_content_source::{self, SnapshotSource, VolumeSource};
 use eggs_csi::{pb, volume};

@@ -77,7 +77,8 @@ fn whoever_is_killed_each_undelete_and_purge_happens_once() {
     let rounds = Arc::new(AtomicUsize::new(0));
     let workers: Vec<_> = runtime.block_on(async {
         let client = daemons.client().await;
-        let work = |n| tokio::spawn(cycle_deletions(client.clone(), n, Arc::clone(&done), Arc::clone(&rounds)));
+        let work =
+            |n| tokio::spawn(cycle_deletions(client.clone(), n, Arc::clone(&done), Arc::clone(&rounds)));
         (0..4).map(work).collect()
     });
     let mut rng = rng("killer");

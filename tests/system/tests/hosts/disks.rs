@@ -194,10 +194,18 @@ fn damaged_blocks_are_read_around_and_reported() {
     for disk in ["01", "04"] {
         let blocks = stored_blocks(&up.data().join("disks").join(disk));
         assert!(blocks.len() > 5, "{} blocks", blocks.len());
-        for (block, kind) in blocks
+        for (block, kind) in blocks.iter().zip(
+            [
+                BlockDamage::Flip,
+                BlockDamage::FlipSums,
+                BlockDamage::Half,
+                BlockDamage::Zero,
+                BlockDamage::Wipe,
+                BlockDamage::Flip,
+            ]
             .iter()
-            .zip([BlockDamage::Flip, BlockDamage::FlipSums, BlockDamage::Half, BlockDamage::Zero, BlockDamage::Wipe, BlockDamage::Flip].iter().cycle())
-        {
+            .cycle(),
+        ) {
             harm(block, *kind, &mut rng);
             harmed += 1;
         }
@@ -253,7 +261,8 @@ fn the_folder_of_a_disk_that_is_not_mounted_is_left_alone() {
         health_reasons(&daemons).contains("disk-1 (it is not formatted, and disk 0x").then_some(())
     });
     assert!(
-        health_reasons(&daemons).contains("is it mounted?") && health_reasons(&daemons).contains("1 disk lost"),
+        health_reasons(&daemons).contains("is it mounted?")
+            && health_reasons(&daemons).contains("1 disk lost"),
         "{}",
         health_reasons(&daemons)
     );

@@ -431,7 +431,11 @@ fn with_operation<M: Message + Default>(
 
 /// Sends every operation without the secret and with a wrong one. Asserts that all are refused except those
 /// in `allowed`.
-fn without_secret([shard, crossdir, registry]: [SocketAddr; 3], known: &TargetClusterIds, allowed: &Operations) {
+fn without_secret(
+    [shard, crossdir, registry]: [SocketAddr; 3],
+    known: &TargetClusterIds,
+    allowed: &Operations,
+) {
     let [mut shards, mut coordinator, mut registry] = [shard, crossdir, registry].map(Connection::open);
     for secret in [&b""[..], &[1; 32], &[0; 4096]] {
         let header = Some(pb::RequestHeader {
@@ -482,7 +486,9 @@ fn without_secret([shard, crossdir, registry]: [SocketAddr; 3], known: &TargetCl
                 found[1].extend((!refused(code, CrossdirError::Unauthorized.code())).then_some(number));
             }
             let request = pb::RegistryRequest { header: header.clone(), op: None };
-            let is_known = |request: pb::RegistryRequest| request.op.is_some() && !ADMISSION_OPERATIONS.contains(&number);
+            let is_known = |request: pb::RegistryRequest| {
+                request.op.is_some() && !ADMISSION_OPERATIONS.contains(&number)
+            };
             if let Some(bytes) = with_operation(&request, number, is_known) {
                 let reply: pb::RegistryReply = call_with(&mut registry, REGISTRY, &bytes);
                 let code = match reply.result {

@@ -83,7 +83,8 @@ fn a_frozen_host_is_waited_for_once_and_gets_blocks_again_afterwards() {
     runtime.block_on(one_by_one(&writer, "before"));
     PARTS.into_iter().for_each(|part| hosts.process(2, part).hold());
     runtime.block_on(async {
-        let (single, batch) = tokio::join!(one_by_one(&writer, "frozen"), put_batch(&batcher, "frozen-batch"));
+        let (single, batch) =
+            tokio::join!(one_by_one(&writer, "frozen"), put_batch(&batcher, "frozen-batch"));
         assert!(placed_twice(&writer, &single, &frozen).await <= 1);
         placed_twice(&batcher, &batch, &frozen).await;
         assert_eq!(placed_twice(&batcher, &put_batch(&batcher, "next-batch").await, &frozen).await, 0);

@@ -8,7 +8,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use eggs_csi::grpc::{UnixGrpcClient, Code, Status};
+use eggs_csi::grpc::{Code, Status, UnixGrpcClient};
 use eggs_csi::pb::volume_capability::access_mode::Mode;
 use eggs_csi::pb::volume_capability::{AccessType, MountVolume};
 use eggs_csi::{pb, volume};

@@ -198,7 +198,12 @@ fn rounds(options: &[&str], name: &str, per_directory: u64, end: CrashKind) {
         let writers: Vec<_> = (0..WRITERS)
             .map(|writer| {
                 let writer = format!("/round-{round}-writer-{writer}");
-                let mine = Arc::new(WriterProgress { writer, per_directory, file_bytes, ..WriterProgress::default() });
+                let mine = Arc::new(WriterProgress {
+                    writer,
+                    per_directory,
+                    file_bytes,
+                    ..WriterProgress::default()
+                });
                 written.push(Arc::clone(&mine));
                 let client = runtime.block_on(up.client());
                 runtime.spawn(write(client, mine))

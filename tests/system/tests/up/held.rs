@@ -201,7 +201,10 @@ async fn run(operation: &str, up: &Up, client: &Client, holder: &Client) -> Resu
         "TakeHold" => second_holder(up, &path).await?,
         "across Mkdir" => {
             held.make("new").directory().await?;
-            assert!(asked(up) > transactions || began.elapsed() > PLACEMENT_CACHE_TTL, "the shard has made it");
+            assert!(
+                asked(up) > transactions || began.elapsed() > PLACEMENT_CACHE_TTL,
+                "the shard has made it"
+            );
         }
         // The library first looks up the missing names. That walk conflicts with the delegation, and the
         // coordinator is not contacted.
@@ -238,7 +241,8 @@ fn every_operation_waits_for_a_holder() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let reads = READS.iter().filter(|(_, role)| *role != "DAEMON").map(|(name, _)| name);
-    let may_meet = |name: &&&str| !UNAFFECTED_BY_HOLDS.split(' ').any(|it| it == name.trim_start_matches("across "));
+    let may_meet =
+        |name: &&&str| !UNAFFECTED_BY_HOLDS.split(' ').any(|it| it == name.trim_start_matches("across "));
     let mut failed = Vec::new();
     runtime().block_on(async {
         let client = up.client().await;

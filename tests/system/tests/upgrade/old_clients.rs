@@ -45,7 +45,8 @@ impl OldClients {
         let start = |number: u64| {
             let home = format!("{root}/{number}");
             ctl.ok(&format!("mkdir -p {home}"));
-            let mut client = OldClient { ctl: ctl.clone(), home, number, known: AcknowledgedState::default() };
+            let mut client =
+                OldClient { ctl: ctl.clone(), home, number, known: AcknowledgedState::default() };
             let stop = Arc::clone(&stop);
             let rounds = Arc::clone(&rounds);
             let gate = Arc::clone(&gate);

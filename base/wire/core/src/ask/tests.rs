@@ -119,7 +119,9 @@ async fn attempt(world: Rc<MockCluster>, address: Arc<str>, pass_on: bool) -> Ou
         Some(MockReplicaBehavior::Answers(answer)) => Outcome::Done(answer),
         Some(MockReplicaBehavior::AnswersFrom(at, answer)) if world.now.get() >= at => Outcome::Done(answer),
         Some(MockReplicaBehavior::AnswersFrom(..)) => Outcome::Later("busy".to_owned()),
-        Some(MockReplicaBehavior::OverloadedUntil(at, _)) if world.now.get() < at => Outcome::Overloaded("wait".to_owned()),
+        Some(MockReplicaBehavior::OverloadedUntil(at, _)) if world.now.get() < at => {
+            Outcome::Overloaded("wait".to_owned())
+        }
         Some(MockReplicaBehavior::OverloadedUntil(_, Some(answer))) => Outcome::Done(answer),
         Some(MockReplicaBehavior::OverloadedUntil(_, None)) => std::future::pending().await,
         Some(MockReplicaBehavior::AnswersAfter(pause, answer)) => {
@@ -128,9 +130,13 @@ async fn attempt(world: Rc<MockCluster>, address: Arc<str>, pass_on: bool) -> Ou
         }
         Some(MockReplicaBehavior::LeadsFrom(at, answer)) if world.now.get() >= at => Outcome::Done(answer),
         Some(MockReplicaBehavior::LeadsFrom(..)) => Outcome::Elsewhere(None, "not me".to_owned()),
-        Some(MockReplicaBehavior::Names(leader)) => Outcome::Elsewhere(leader.map(str::to_owned), "not me".to_owned()),
+        Some(MockReplicaBehavior::Names(leader)) => {
+            Outcome::Elsewhere(leader.map(str::to_owned), "not me".to_owned())
+        }
         Some(MockReplicaBehavior::Relays(_, answer)) if pass_on => Outcome::Passed(answer, StoreId(1)),
-        Some(MockReplicaBehavior::Relays(leader, _)) => Outcome::Elsewhere(Some(leader.to_owned()), "not me".to_owned()),
+        Some(MockReplicaBehavior::Relays(leader, _)) => {
+            Outcome::Elsewhere(Some(leader.to_owned()), "not me".to_owned())
+        }
         Some(MockReplicaBehavior::Silent) => std::future::pending().await,
         Some(MockReplicaBehavior::SilentFrom(at)) if world.now.get() >= at => std::future::pending().await,
         Some(MockReplicaBehavior::SilentFrom(_)) => Outcome::Elsewhere(None, "not me".to_owned()),
@@ -195,8 +201,10 @@ fn an_overloaded_leader_is_waited_for_beyond_the_timeout() {
     let timeout = Duration::from_secs(2);
     let over = Duration::from_secs(60);
     let ask_with = |answer, renewal| {
-        let world =
-            world(&[("a:1", MockReplicaBehavior::OverloadedUntil(over, answer)), ("b:1", MockReplicaBehavior::Names(Some("a:1")))]);
+        let world = world(&[
+            ("a:1", MockReplicaBehavior::OverloadedUntil(over, answer)),
+            ("b:1", MockReplicaBehavior::Names(Some("a:1"))),
+        ]);
         (run_renewed(&world, Strategy::Hedged(HEDGE_DELAY), timeout, renewal).ok(), world)
     };
     let (answer, slowed) = ask_with(Some(7), timeout);
@@ -238,7 +246,10 @@ fn a_silent_replica_delays_a_request_and_no_more() {
 
 #[test]
 fn a_busy_leader_is_asked_again_after_pauses() {
-    let world = world(&[("a:1", MockReplicaBehavior::AnswersFrom(LONG_SILENCE, 7)), ("b:1", MockReplicaBehavior::Names(Some("a:1")))]);
+    let world = world(&[
+        ("a:1", MockReplicaBehavior::AnswersFrom(LONG_SILENCE, 7)),
+        ("b:1", MockReplicaBehavior::Names(Some("a:1"))),
+    ]);
     assert_eq!(run(&world, 5 * LONG_SILENCE).unwrap(), 7);
     assert!(world.now.get() < 2 * LONG_SILENCE, "{:?}", world.now.get());
     assert!(asked(&world).len() < 30);
@@ -271,7 +282,8 @@ fn a_silence_that_just_began_says_less_than_the_answers_before_it() {
 #[test]
 fn without_an_answer_every_replica_is_named_with_its_words() {
     // `c:1` is not in the settings, and is unreachable.
-    let world = world(&[("a:1", MockReplicaBehavior::Names(Some("c:1"))), ("b:1", MockReplicaBehavior::Silent)]);
+    let world =
+        world(&[("a:1", MockReplicaBehavior::Names(Some("c:1"))), ("b:1", MockReplicaBehavior::Silent)]);
     let unanswered = run(&world, 3 * LONG_SILENCE).unwrap_err();
     let said: Vec<(&str, &str)> =
         unanswered.said.iter().map(|(address, words)| (&**address, words.as_str())).collect();
@@ -285,8 +297,11 @@ fn without_an_answer_every_replica_is_named_with_its_words() {
 
 #[test]
 fn the_words_about_an_unreachable_replica_say_most() {
-    let world =
-        world(&[("a:1", MockReplicaBehavior::Names(None)), ("b:1", MockReplicaBehavior::Names(None)), ("c:1", MockReplicaBehavior::Names(None))]);
+    let world = world(&[
+        ("a:1", MockReplicaBehavior::Names(None)),
+        ("b:1", MockReplicaBehavior::Names(None)),
+        ("c:1", MockReplicaBehavior::Names(None)),
+    ]);
     let why = || run_in(&world, Strategy::Once, LONG_SILENCE).unwrap_err().why();
     assert_eq!(why().as_deref(), Some("c:1: not me"));
     world.replies.borrow_mut().remove("b:1");
@@ -302,19 +317,25 @@ fn a_replica_that_refuses_everything_is_believed_only_if_all_do() {
     for strategy in
         [Strategy::Hedged(HEDGE_DELAY), Strategy::OneByOne(MILLISECOND, MILLISECOND), Strategy::Once]
     {
-        let ask = |replies: &[(&'static str, MockReplicaBehavior)]| run_in(&world(replies), strategy, LONG_SILENCE);
+        let ask =
+            |replies: &[(&'static str, MockReplicaBehavior)]| run_in(&world(replies), strategy, LONG_SILENCE);
         assert_eq!(ask(&[refuses]).unwrap(), 0);
         assert_eq!(ask(&[refuses, ("b:1", MockReplicaBehavior::Refuses)]).unwrap(), 0);
         assert_eq!(ask(&[refuses, answers]).unwrap(), 7);
         ask(&[refuses, ("b:1", MockReplicaBehavior::Names(None))]).unwrap_err();
-        ask(&[refuses, ("b:1", MockReplicaBehavior::Names(None)), ("c:1", MockReplicaBehavior::Refuses)]).unwrap_err();
+        ask(&[refuses, ("b:1", MockReplicaBehavior::Names(None)), ("c:1", MockReplicaBehavior::Refuses)])
+            .unwrap_err();
     }
 }
 
 /// A host was removed, and its address now belongs to another cluster.
 #[test]
 fn a_replica_of_another_cluster_is_not_taken_for_the_leader_during_an_election() {
-    let world = world(&[("a:1", MockReplicaBehavior::Names(None)), ("b:1", MockReplicaBehavior::Names(None)), ("c:1", MockReplicaBehavior::Refuses)]);
+    let world = world(&[
+        ("a:1", MockReplicaBehavior::Names(None)),
+        ("b:1", MockReplicaBehavior::Names(None)),
+        ("c:1", MockReplicaBehavior::Refuses),
+    ]);
     run_in(&world, Strategy::Once, LONG_SILENCE).unwrap_err();
     assert_eq!(asked(&world), ["a:1", "b:1", "c:1"]);
     assert_eq!(world.leaders.borrow().leader(GroupId::SHUCKLE), None);
@@ -386,7 +407,10 @@ fn hints_that_lie_lead_nowhere_for_long() {
 
 #[test]
 fn hints_that_are_no_addresses_are_not_followed() {
-    let world = world(&[("a:1", MockReplicaBehavior::Names(Some("me@c:1"))), ("b:1", MockReplicaBehavior::Answers(7))]);
+    let world = world(&[
+        ("a:1", MockReplicaBehavior::Names(Some("me@c:1"))),
+        ("b:1", MockReplicaBehavior::Answers(7)),
+    ]);
     assert_eq!(run(&world, LONG_SILENCE).unwrap(), 7);
     assert_eq!(asked(&world), ["a:1", "b:1"]);
 }
@@ -398,7 +422,8 @@ const STRATEGIES: [Strategy; 3] =
 #[test]
 fn requests_go_around_a_leader_that_is_out_of_reach_and_straight_to_it_afterwards() {
     let cut_off = ("a:1", MockReplicaBehavior::BackAt(Duration::MAX, 0));
-    let replicas = [cut_off, ("b:1", MockReplicaBehavior::Names(None)), ("c:1", MockReplicaBehavior::Relays("a:1", 7))];
+    let replicas =
+        [cut_off, ("b:1", MockReplicaBehavior::Names(None)), ("c:1", MockReplicaBehavior::Relays("a:1", 7))];
     for strategy in STRATEGIES {
         for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
             let world = world(&order.map(|at| replicas[at]));
@@ -436,7 +461,11 @@ fn one_address_in_the_settings_is_enough_to_get_around_the_leader() {
 #[test]
 fn a_leader_that_is_only_slow_gets_a_request_once_also_while_another_host_is_away() {
     let away = ("a:1", MockReplicaBehavior::BackAt(Duration::MAX, 0));
-    let world = world(&[away, ("b:1", MockReplicaBehavior::Answers(8)), ("c:1", MockReplicaBehavior::Relays("b:1", 7))]);
+    let world = world(&[
+        away,
+        ("b:1", MockReplicaBehavior::Answers(8)),
+        ("c:1", MockReplicaBehavior::Relays("b:1", 7)),
+    ]);
     assert_eq!(run(&world, LONG_SILENCE).unwrap(), 8);
     world.replies.borrow_mut().insert("b:1", MockReplicaBehavior::AnswersAfter(3 * LONG_SILENCE, 8));
     assert_eq!(run(&world, 5 * LONG_SILENCE).unwrap(), 8);
@@ -445,7 +474,11 @@ fn a_leader_that_is_only_slow_gets_a_request_once_also_while_another_host_is_awa
 #[test]
 fn a_round_waits_for_a_slow_leader_and_sends_it_one_request() {
     let slow = MockReplicaBehavior::AnswersAfter(Duration::from_secs(7), 1);
-    let world = world(&[("a:1", slow), ("b:1", MockReplicaBehavior::Names(Some("a:1"))), ("c:1", MockReplicaBehavior::Names(None))]);
+    let world = world(&[
+        ("a:1", slow),
+        ("b:1", MockReplicaBehavior::Names(Some("a:1"))),
+        ("c:1", MockReplicaBehavior::Names(None)),
+    ]);
     assert_eq!(run_one_round(&world).unwrap(), 1);
     assert_eq!(world.asked.borrow().iter().filter(|address| *address == "a:1").count(), 1);
 }
@@ -453,14 +486,20 @@ fn a_round_waits_for_a_slow_leader_and_sends_it_one_request() {
 #[test]
 fn a_round_finds_the_successor_of_a_frozen_leader() {
     let elected_at = Duration::from_secs(1);
-    let world = world(&[("a:1", MockReplicaBehavior::Silent), ("b:1", MockReplicaBehavior::LeadsFrom(elected_at, 2))]);
+    let world = world(&[
+        ("a:1", MockReplicaBehavior::Silent),
+        ("b:1", MockReplicaBehavior::LeadsFrom(elected_at, 2)),
+    ]);
     assert_eq!(run_one_round(&world).unwrap(), 2);
     assert!(world.now.get() < elected_at + HEDGE_DELAY, "{:?}", world.now.get());
 }
 
 #[test]
 fn a_round_ends_when_no_replica_is_left_to_wait_for() {
-    let world = world(&[("a:1", MockReplicaBehavior::BackAt(Duration::MAX, 1)), ("b:1", MockReplicaBehavior::Names(None))]);
+    let world = world(&[
+        ("a:1", MockReplicaBehavior::BackAt(Duration::MAX, 1)),
+        ("b:1", MockReplicaBehavior::Names(None)),
+    ]);
     assert!(run_one_round(&world).is_err());
     assert!(world.now.get() < HEDGE_DELAY, "{:?}", world.now.get());
 }

@@ -75,7 +75,9 @@ pub fn asked(root: &Command, line: &str) -> Option<CompletionRequest> {
     };
     let files = kind == CompletionKind::Path && matches!(command.get_name(), "put" | "get") && operands > 0;
     match kind {
-        CompletionKind::Path | CompletionKind::Deleted if last[lead..].starts_with(IN_CLUSTER) => lead += IN_CLUSTER.len(),
+        CompletionKind::Path | CompletionKind::Deleted if last[lead..].starts_with(IN_CLUSTER) => {
+            lead += IN_CLUSTER.len()
+        }
         CompletionKind::Path if command.get_name() == "sync" => return None,
         // The word is a subcommand, or a local file whose path may be relative.
         CompletionKind::Path
@@ -84,8 +86,13 @@ pub fn asked(root: &Command, line: &str) -> Option<CompletionRequest> {
             return None;
         }
         CompletionKind::Group => lead += last[lead..].rfind(',').map_or(0, |comma| comma + 1),
-        CompletionKind::Path | CompletionKind::Deleted | CompletionKind::Host | CompletionKind::Disk | CompletionKind::Snapshot | CompletionKind::Moment | CompletionKind::User => {
-        }
+        CompletionKind::Path
+        | CompletionKind::Deleted
+        | CompletionKind::Host
+        | CompletionKind::Disk
+        | CompletionKind::Snapshot
+        | CompletionKind::Moment
+        | CompletionKind::User => {}
     }
     let (lead, typed) = last.split_at(lead);
     Some(CompletionRequest { kind, lead: lead.to_owned(), typed: typed.to_owned(), files, shuckle })
@@ -263,7 +270,10 @@ mod tests {
                 let kind = kind_of(command, argument, 0);
                 let about = format!("{} {argument}", command.get_name());
                 if argument.get_value_parser().type_id() == TypeId::of::<ClusterPath>() {
-                    assert!(matches!(kind, Some(CompletionKind::Path | CompletionKind::Deleted)), "{about}: {kind:?}");
+                    assert!(
+                        matches!(kind, Some(CompletionKind::Path | CompletionKind::Deleted)),
+                        "{about}: {kind:?}"
+                    );
                     paths += 1;
                 }
                 if let Some(option) = argument.get_long().filter(|_| kind.is_some()) {

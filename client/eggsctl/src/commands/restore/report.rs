@@ -112,8 +112,9 @@ pub(super) fn plan(plan: &RestorePlan, now: Time) -> String {
     let missing = plan.missing.iter().filter(|disk| !disk.is_bucket).count();
     let listed = plan.contents.disks.iter().filter(|disk| !disk.is_bucket && !disk.is_removed).count();
     lines.push(("disks", format!("{} of the cluster's {listed} were given", listed - missing)));
-    let name =
-        |disk: &BackedUpDisk| if disk.is_bucket { disk.path.clone() } else { format!("{}:{}", disk.host, disk.path) };
+    let name = |disk: &BackedUpDisk| {
+        if disk.is_bucket { disk.path.clone() } else { format!("{}:{}", disk.host, disk.path) }
+    };
     lines.extend(plan.missing.iter().map(|disk| ("missing", name(disk))));
     lines.push(("files", readability(plan)));
     lines.push(("users", users(plan)));

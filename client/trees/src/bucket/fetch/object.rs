@@ -65,7 +65,8 @@ pub(super) async fn update_in_place(
     let mut imported = stated.imported(job, file.crc.unwrap_or_default(), Some(file));
     let without_note = Metadata { xattrs: xattrs_of(file), ..file.clone() };
     let is_same =
-        xattrs::changes(&without_note, imported.attributes, &imported.xattrs, MirroredXattrs::Objects).is_none();
+        xattrs::changes(&without_note, imported.attributes, &imported.xattrs, MirroredXattrs::Objects)
+            .is_none();
     // Changing the attributes in place would also affect the file's other hard links.
     if file.links() > 1 && !is_same {
         return Ok(false);

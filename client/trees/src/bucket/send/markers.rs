@@ -27,7 +27,11 @@ fn needs_marker(client: &Client, directory: &Metadata) -> bool {
     !has_usual_permissions(directory) || !(owner == (0, 0) || is_implied)
 }
 
-async fn stat(view: Option<&View>, directory: Option<InodeId>, node: &BucketSendNode) -> Result<Option<Metadata>> {
+async fn stat(
+    view: Option<&View>,
+    directory: Option<InodeId>,
+    node: &BucketSendNode,
+) -> Result<Option<Metadata>> {
     let Some((view, directory)) = view.zip(directory) else { return Ok(None) };
     view.stat_inode(directory).await.map(Some).about(&node.path)
 }

@@ -605,7 +605,9 @@ impl State {
         for output in outputs {
             match output {
                 Output::Answer { transaction, reply } => self.answered(transaction, reply),
-                Output::Propose(command) => self.post(MessageBody::Proposal(command), self.clock, false, false),
+                Output::Propose(command) => {
+                    self.post(MessageBody::Proposal(command), self.clock, false, false)
+                }
                 request => {
                     let moot = self.is_moot(&request);
                     if !moot {

@@ -84,7 +84,8 @@ impl ListingOrder {
     pub fn page(self, all: Vec<Found>, after: &[u8], limit: usize) -> Result<(Vec<Found>, Option<Bytes>)> {
         let mut all = all.into_iter().map(|found| (self.key(&found.0), found)).collect::<Vec<_>>();
         if !after.is_empty() {
-            let last = EntrySortKey::from_cursor(after).ok_or_else(|| ApiErrorCode::Invalid.with("`after` is not valid"))?;
+            let last = EntrySortKey::from_cursor(after)
+                .ok_or_else(|| ApiErrorCode::Invalid.with("`after` is not valid"))?;
             all.retain(|(key, _)| self.compare(key, &last).is_gt());
         }
         all.sort_unstable_by(|(one, _), (other, _)| self.compare(one, other));

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use eggs_client::{ClientError, View};
 use eggs_transfer::download::{self, Chunks};
-use eggs_transfer::{HttpTransferBudget, Error, Result};
+use eggs_transfer::{Error, HttpTransferBudget, Result};
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
@@ -22,7 +22,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{ZipMember, Zip};
+use super::{Zip, ZipMember};
 
 /// Number of small files that are read concurrently. If they were read sequentially, each would wait for its
 /// own round trips.

@@ -356,7 +356,12 @@ mod tests {
     }
 
     /// A program writes to a file that was opened in one of three ways, and then closes it.
-    fn ends(guard: KilledWriterGuard, opener: Opener, is_redirected: bool, closer: Closer) -> (CloseAction, ReleaseOutcome) {
+    fn ends(
+        guard: KilledWriterGuard,
+        opener: Opener,
+        is_redirected: bool,
+        closer: Closer,
+    ) -> (CloseAction, ReleaseOutcome) {
         let mut handles = Handles { guard, ..Handles::default() };
         handles.open(FILE, Opener { thread: 7, writes: true, ..opener });
         if is_redirected {
@@ -380,7 +385,9 @@ mod tests {
         for (opener, is_redirected, stopped, died) in
             [(itself, false, lost, lost), (itself, true, kept, lost), (appends, false, kept, kept)]
         {
-            for guard in [KilledWriterGuard::None, KilledWriterGuard::OlderContents, KilledWriterGuard::WholeFile] {
+            for guard in
+                [KilledWriterGuard::None, KilledWriterGuard::OlderContents, KilledWriterGuard::WholeFile]
+            {
                 let ends = |closer| ends(guard, opener, is_redirected, closer);
                 // `killed(0)` is a normal exit, with any exit code.
                 assert_eq!([LAST, killed(0), Closer::Unknown].map(ends), [kept; 3]);
@@ -402,7 +409,11 @@ mod tests {
         handles.changed(Some(FILE), true);
         assert_eq!(handles.look(FILE, 8), Look::Descriptors);
         assert_eq!(handles.close(FILE, CHILD, false), CloseAction::Later);
-        assert_eq!(handles.close(FILE, killed(KILL), false), CloseAction::Later, "another child, that was killed");
+        assert_eq!(
+            handles.close(FILE, killed(KILL), false),
+            CloseAction::Later,
+            "another child, that was killed"
+        );
         assert_eq!(handles.look(FILE, 7), Look::Descriptors);
         assert_eq!(handles.close(FILE, LAST, false), CloseAction::Publish);
     }
@@ -435,7 +446,10 @@ mod tests {
                 }
                 assert!(!handles.may_be_redirected(FILE));
                 handles.changed(Some(FILE), true);
-                assert_eq!(handles.close(FILE, killed(signal), false) == CloseAction::Publish, signal == TERM);
+                assert_eq!(
+                    handles.close(FILE, killed(signal), false) == CloseAction::Publish,
+                    signal == TERM
+                );
                 assert_eq!(handles.release(FILE), left, "{closers:?} {signal}");
             }
         }
@@ -443,9 +457,11 @@ mod tests {
 
     #[test]
     fn a_mount_that_ends_leaves_no_file_half_way() {
-        for (appends, is_redirected, left) in
-            [(false, false, ReleaseOutcome::PartialWrites), (false, true, ReleaseOutcome::PartialWrites), (true, false, ReleaseOutcome::Changes)]
-        {
+        for (appends, is_redirected, left) in [
+            (false, false, ReleaseOutcome::PartialWrites),
+            (false, true, ReleaseOutcome::PartialWrites),
+            (true, false, ReleaseOutcome::Changes),
+        ] {
             let mut handles = guarded();
             handles.open(FILE, Opener { thread: 7, writes: true, appends, ..Opener::default() });
             if is_redirected {

@@ -37,8 +37,8 @@ use std::ops::Range;
 
 use self::draft::{Origin, Part, Source, StageId};
 pub use self::events::{Destination, Event, Newest, Output, WriteKind};
-use self::handles::{CloseAction, Closer, KilledWriterGuard, Handles, ReleaseOutcome, Look, Opener};
-use self::pace::{WritePatternTracker, Shape};
+use self::handles::{CloseAction, Closer, Handles, KilledWriterGuard, Look, Opener, ReleaseOutcome};
+use self::pace::{Shape, WritePatternTracker};
 use self::plan::{Contents, Plan};
 use self::preview::{PublicationDue, ReplacedContents};
 use self::publish::{Layers, Streams, Target, Unready, Version};

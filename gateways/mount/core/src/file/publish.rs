@@ -243,7 +243,9 @@ impl Layers {
     pub fn prepare_change(&self, start: u64) -> Result<(), Unready> {
         match self.stream {
             StreamWriterState::Lost(errno) => Err(Unready::Failed(errno)),
-            StreamWriterState::Open if self.is_stream_stale || self.is_stream_ended || start < self.streamed => {
+            StreamWriterState::Open
+                if self.is_stream_stale || self.is_stream_ended || start < self.streamed =>
+            {
                 Err(Unready::Settle(self.unused))
             }
             StreamWriterState::None | StreamWriterState::Open | StreamWriterState::Sealed => Ok(()),
@@ -410,7 +412,8 @@ impl Layers {
     /// Returns the stage to settle the stream into, if the stream no longer matches the start of the draft
     /// and its writer therefore cannot finish the file.
     pub fn stale_stream(&self) -> Option<StageId> {
-        let is_stale = self.stream == StreamWriterState::Open && self.is_stream_stale && self.draft.uses_stream();
+        let is_stale =
+            self.stream == StreamWriterState::Open && self.is_stream_stale && self.draft.uses_stream();
         is_stale.then_some(self.unused)
     }
 

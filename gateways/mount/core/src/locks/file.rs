@@ -192,7 +192,10 @@ impl FileLockState {
     /// too many.
     fn shrink(&mut self) {
         let is_over = self.kept_until.take_if(|until| *until <= self.now).is_some();
-        if is_over || self.claim.is_in_demand() || self.claim.usable.len() > self.holders.count() + UNUSED_RANGES_MAX {
+        if is_over
+            || self.claim.is_in_demand()
+            || self.claim.usable.len() > self.holders.count() + UNUSED_RANGES_MAX
+        {
             let granted = self.waiters.iter().filter(|waiter| waiter.has_turn);
             self.claim.shrink(self.holders.ranges().chain(granted.map(|waiter| waiter.call.range)));
         }
@@ -203,7 +206,10 @@ impl FileLockState {
     }
 
     /// Answers the calls for which `decide` has an answer. Returns whether there were any.
-    fn answer(&mut self, mut decide: impl FnMut(&mut FileLockState, &mut PendingLockCall) -> Option<Answer>) -> bool {
+    fn answer(
+        &mut self,
+        mut decide: impl FnMut(&mut FileLockState, &mut PendingLockCall) -> Option<Answer>,
+    ) -> bool {
         let before = self.waiters.len();
         for mut waiter in std::mem::take(&mut self.waiters) {
             match decide(self, &mut waiter) {
@@ -261,7 +267,9 @@ impl FileLockState {
         self.job = match self.loss {
             Some(LeaseLossStep::Discard { was_locked }) => Some(Job::Discard { was_locked }),
             // The former holders may have opened and written other files of the family in the meantime.
-            Some(LeaseLossStep::Drain) => (self.holders.count() == 0).then_some(Job::Discard { was_locked: false }),
+            Some(LeaseLossStep::Drain) => {
+                (self.holders.count() == 0).then_some(Job::Discard { was_locked: false })
+            }
             Some(LeaseLossStep::Leave) => Some(Job::LeaveLease),
             None => self.claim.give_back().or_else(|| self.job_for_waiters()).or_else(|| self.claim.deny()),
         };

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use eggs_proto::acl::{self, ACCESS, PosixAcl, SETGID};
 
 use super::xattrs::reply_with;
-use super::{Decision, Names, RequestStep, Outcome, stale_if_gone};
+use super::{Decision, Names, Outcome, RequestStep, stale_if_gone};
 use crate::attributes::Attributes;
 use crate::errno::Errno;
 use crate::numbers::NodeId;

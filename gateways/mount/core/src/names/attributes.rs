@@ -5,7 +5,7 @@ use std::time::Duration;
 use eggs_proto::InodeType;
 
 use super::dot_eggs::is_special;
-use super::{Decision, Names, RequestStep, Outcome, stale_if_gone};
+use super::{Decision, Names, Outcome, RequestStep, stale_if_gone};
 use crate::attributes::{Changes, without_setid};
 use crate::errno::Errno;
 use crate::numbers::NodeId;

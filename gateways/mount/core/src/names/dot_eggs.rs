@@ -10,7 +10,7 @@ use bytes::Bytes;
 use eggs_proto::InodeId;
 use eggs_proto::acl::is_acl;
 
-use super::{Decision, Names, RequestStep, Outcome};
+use super::{Decision, Names, Outcome, RequestStep};
 use crate::attributes::{Attributes, InodeInfo, View};
 use crate::errno::Errno;
 use crate::numbers::NodeId;

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use eggs_proto::{InodeId, Time};
 
 use super::nodes::KernelNode;
-use super::{Decision, Names, RequestStep, Outcome, stale_if_gone};
+use super::{Decision, Names, Outcome, RequestStep, stale_if_gone};
 use crate::attributes::{InodeInfo, Links, View};
 use crate::errno::Errno;
 use crate::numbers::NodeId;

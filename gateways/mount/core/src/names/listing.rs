@@ -17,8 +17,8 @@ use bytes::Bytes;
 use eggs_proto::{InodeId, InodeType, Time};
 
 use super::dot_eggs::{SNAPSHOTS, is_special, top};
-use super::listing_cache::{PartialCachedListing, CachedListingEntry, DirChangeStamp};
-use super::{Decision, Names, RequestStep, Outcome, stale_if_gone};
+use super::listing_cache::{CachedListingEntry, DirChangeStamp, PartialCachedListing};
+use super::{Decision, Names, Outcome, RequestStep, stale_if_gone};
 use crate::attributes::View;
 use crate::errno::Errno;
 use crate::numbers::{NodeId, number};
@@ -186,11 +186,16 @@ impl Names {
                 return Ok(RequestStep::Ask(Call::Stat { view, inode: directory }));
             }
             let node = self.nodes.get(listing.node).filter(|_| view == View::Now);
-            listing.gathered = node.map(|node| PartialCachedListing::new(DirChangeStamp::of(&node.attributes)));
+            listing.gathered =
+                node.map(|node| PartialCachedListing::new(DirChangeStamp::of(&node.attributes)));
         }
         if listing.directory != directory {
             let is_whole = listing.ends_before(wanted.offset);
-            return if is_whole { Ok(RequestStep::Reply(Reply::Names(Vec::new()))) } else { Err(Errno::STALE) };
+            return if is_whole {
+                Ok(RequestStep::Reply(Reply::Names(Vec::new())))
+            } else {
+                Err(Errno::STALE)
+            };
         }
         if is_special(directory) && listing.known_until.is_zero() {
             if directory == SNAPSHOTS {
@@ -224,7 +229,13 @@ impl Names {
         listing.gathered = Some(PartialCachedListing::new(stamp));
         let directory = listing.directory;
         let after = Bytes::new();
-        Ok(RequestStep::Ask(Call::List { view: View::Now, directory, after, first: FIRST, plus: wanted.plus }))
+        Ok(RequestStep::Ask(Call::List {
+            view: View::Now,
+            directory,
+            after,
+            first: FIRST,
+            plus: wanted.plus,
+        }))
     }
 
     /// Replies from the cached listing. The kernel always wants attributes in its first request. That request

@@ -56,7 +56,11 @@ impl PartialCachedListing {
         self.1.extend(page.iter().map(|Listed { name, inode, found }| {
             let identity = found.as_ref().map_or(0, |found| found.attributes.identity);
             // Copy the name, because it shares the buffer of its whole page.
-            CachedListingEntry { name: Bytes::copy_from_slice(name), inode: *inode, number: number(*inode, identity) }
+            CachedListingEntry {
+                name: Bytes::copy_from_slice(name),
+                inode: *inode,
+                number: number(*inode, identity),
+            }
         }));
         Some(self)
     }

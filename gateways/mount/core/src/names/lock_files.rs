@@ -3,7 +3,7 @@
 //! The kernel retries an open only once after ESTALE ([`super::open`]), and such a name may have changed
 //! again by then. An empty file has no contents that could be stale, so its second open is not refused.
 
-use super::{Decision, Names, RequestStep, Outcome};
+use super::{Decision, Names, Outcome, RequestStep};
 use crate::attributes::View;
 use crate::errno::Errno;
 use crate::numbers::NodeId;

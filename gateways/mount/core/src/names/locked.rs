@@ -100,7 +100,10 @@ impl Names {
     pub fn open_members(&self, family: &Family) -> Vec<NodeId> {
         let nodes = family.members().filter_map(|place| self.nodes.called(&place));
         let displaced = self.open_files().filter(|id| {
-            self.nodes.get(*id).and_then(KernelNode::former_place).is_some_and(|place| Family::of(place) == *family)
+            self.nodes
+                .get(*id)
+                .and_then(KernelNode::former_place)
+                .is_some_and(|place| Family::of(place) == *family)
         });
         nodes
             .chain(displaced)

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use eggs_proto::InodeId;
 
-use super::{Decision, Names, RequestStep, Outcome};
+use super::{Decision, Names, Outcome, RequestStep};
 use crate::attributes::{InodeInfo, View};
 use crate::errno::Errno;
 use crate::numbers::NodeId;

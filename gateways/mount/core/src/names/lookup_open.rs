@@ -107,7 +107,9 @@ impl Names {
             let is_unchanged = node.inode() == version && node.written.is_none() && !node.has_news;
             let is_there = node.name() == Some(&look_up.place);
             // A reply from just before the look-up may have reached the kernel after it.
-            is_unchanged && is_there && node.named_at.is_none_or(|named_at| named_at + OPEN_AFTER_LOOKUP_MAX < look_up.at)
+            is_unchanged
+                && is_there
+                && node.named_at.is_none_or(|named_at| named_at + OPEN_AFTER_LOOKUP_MAX < look_up.at)
         });
         if is_newest && self.now < look_up.at + OPEN_AFTER_LOOKUP_MAX {
             return Some(handle);

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use eggs_proto::InodeId;
 use eggs_proto::limits::NAME_BYTES_MAX;
 
-use super::{Decision, Names, RequestStep, Outcome};
+use super::{Decision, Names, Outcome, RequestStep};
 use crate::attributes::{InodeInfo, View};
 use crate::errno::Errno;
 use crate::request::{Answer, Call, Listed, NameInDir, Page, Reply};

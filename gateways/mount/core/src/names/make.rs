@@ -6,7 +6,7 @@ use bytes::Bytes;
 use eggs_proto::{Device, InodeId, Time, acl};
 
 use super::nodes::KernelNode;
-use super::{Decision, Names, RequestStep, Outcome, stale_if_gone};
+use super::{Decision, Names, Outcome, RequestStep, stale_if_gone};
 use crate::attributes::{Attributes, InodeInfo, View};
 use crate::errno::Errno;
 use crate::numbers::NodeId;
@@ -91,7 +91,8 @@ impl Names {
     ) -> Decision {
         let from = self.place_to_change(*from, name)?;
         let to = self.place_to_change(*to, new_name)?;
-        let known = self.nodes.at(View::Now, &from).and_then(|node| self.nodes.get(node)).map(KernelNode::inode);
+        let known =
+            self.nodes.at(View::Now, &from).and_then(|node| self.nodes.get(node)).map(KernelNode::inode);
         Ok(RequestStep::Ask(Call::Rename { from, known, to, how }))
     }
 

@@ -5,7 +5,7 @@
 //! to it. If the name points to another file or to nothing, ESTALE makes the kernel look the path up again.
 //! That is impossible while the file is open, because the request may come from fchmod(2).
 
-use super::{Decision, Names, RequestStep, Outcome};
+use super::{Decision, Names, Outcome, RequestStep};
 use crate::attributes::View;
 use crate::errno::Errno;
 use crate::numbers::NodeId;

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use eggs_proto::InodeType;
 
-use super::{Decision, Names, RequestStep, OpenFileEntry, Outcome};
+use super::{Decision, Names, OpenFileEntry, Outcome, RequestStep};
 use crate::attributes::View;
 use crate::errno::Errno;
 use crate::numbers::NodeId;
@@ -258,7 +258,9 @@ impl Names {
     /// Releases a handle that the kernel no longer has.
     pub(super) fn let_go(&mut self, handle: HandleId) {
         match self.opened.remove(&handle) {
-            Some(OpenFileEntry { node, writes: true, .. }) => self.outputs.push(Output::Release { node, handle }),
+            Some(OpenFileEntry { node, writes: true, .. }) => {
+                self.outputs.push(Output::Release { node, handle })
+            }
             Some(OpenFileEntry { node, writes: false, .. }) => {
                 if let Some(following) = self.nodes.get_mut(node).and_then(|node| node.following.as_mut()) {
                     following.readers.remove(&handle);

@@ -74,7 +74,8 @@ impl Names {
             instants.retain(|_, kept| kept.is_in_use(self.now));
         }
         let until = self.now + time.since(past.at).clamp(PAUSE_MAX, KEPT_MAX);
-        instants.insert((thread, place.clone()), ThreadInstant { past: past.clone(), used_at: self.now, until });
+        instants
+            .insert((thread, place.clone()), ThreadInstant { past: past.clone(), used_at: self.now, until });
         Ok(RequestStep::Reply(Reply::Entry(self.past_root(place, past))))
     }
 

@@ -24,7 +24,7 @@ use eggs_proto::acl::is_acl;
 use eggs_proto::names::REPLACED;
 
 use super::dot_eggs::{EGGS_NAME, is_special};
-use super::{Decision, Names, RequestStep, Outcome};
+use super::{Decision, Names, Outcome, RequestStep};
 use crate::attributes::View;
 use crate::errno::Errno;
 use crate::numbers::NodeId;

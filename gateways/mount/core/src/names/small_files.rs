@@ -139,7 +139,8 @@ impl SmallFiles {
     /// Records a page of a listing whose first entry has the number `first`.
     pub fn have_listed(&mut self, inode: InodeId, first: u64, page: &Page) {
         let known = self.directories.remove(&inode).filter(|_| first != FIRST);
-        let mut directory = known.unwrap_or_else(|| ReadAheadDirectory { next_entry: FIRST, ..ReadAheadDirectory::default() });
+        let mut directory = known
+            .unwrap_or_else(|| ReadAheadDirectory { next_entry: FIRST, ..ReadAheadDirectory::default() });
         // The kernel asks again for part of a page when it begins to want attributes.
         if let Some(seen) = directory.next_entry.checked_sub(first) {
             let new = page.entries.iter().skip(usize::try_from(seen).unwrap_or(usize::MAX));
@@ -148,7 +149,8 @@ impl SmallFiles {
             directory.by_name.extend(files.take(room));
             directory.next_entry = directory.next_entry.max(first + page.entries.len() as u64);
         }
-        let bytes = DIRECTORY_BYTES + directory.by_name.capacity() * (size_of::<ReadAheadFile>() + size_of::<usize>());
+        let bytes = DIRECTORY_BYTES
+            + directory.by_name.capacity() * (size_of::<ReadAheadFile>() + size_of::<usize>());
         self.directories.insert(inode, directory, bytes);
     }
 }

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 
 use super::make::new_inode;
-use super::{Decision, Names, RequestStep, Outcome};
+use super::{Decision, Names, Outcome, RequestStep};
 use crate::attributes::{UNPUBLISHED, View};
 use crate::errno::Errno;
 use crate::numbers::NodeId;

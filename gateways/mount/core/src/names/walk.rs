@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use eggs_proto::InodeId;
 
-use super::{Decision, Names, RequestStep, Outcome};
+use super::{Decision, Names, Outcome, RequestStep};
 use crate::attributes::View;
 use crate::request::{Answer, Call, HandleId, Page, Question, Request, Wanted};
 

@@ -8,7 +8,7 @@ use eggs_proto::properties::RECORD;
 use eggs_proto::{Time, acl, xattr_alias};
 
 use super::nodes::KernelNode;
-use super::{Decision, Names, RequestStep, Outcome};
+use super::{Decision, Names, Outcome, RequestStep};
 use crate::errno::Errno;
 use crate::numbers::NodeId;
 use crate::request::{Call, Question, Reply, Request, When};
@@ -50,7 +50,10 @@ impl Names {
 
     pub(super) fn remove_xattr(&mut self, id: NodeId, name: &Bytes) -> Decision {
         check(name)?;
-        Ok(RequestStep::Ask(Call::RemoveXattr { inode: self.to_change(id)?, name: xattr_alias::stored_name(name) }))
+        Ok(RequestStep::Ask(Call::RemoveXattr {
+            inode: self.to_change(id)?,
+            name: xattr_alias::stored_name(name),
+        }))
     }
 
     pub(super) fn have_changed_xattrs(&mut self, id: NodeId, answer: Outcome) -> Decision {

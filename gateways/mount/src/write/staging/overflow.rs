@@ -65,7 +65,11 @@ impl Overflow {
         loop {
             let chunk = self.newest.get_or_insert_with(|| OverflowChunk::new(staging));
             if let Some(at) = chunk.append(data) {
-                self.extents.insert(ChunkExtent { range: offset..offset + length, chunk: Arc::clone(chunk), at });
+                self.extents.insert(ChunkExtent {
+                    range: offset..offset + length,
+                    chunk: Arc::clone(chunk),
+                    at,
+                });
                 return Ok(());
             }
             self.newest = None;

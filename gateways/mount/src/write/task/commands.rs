@@ -53,7 +53,9 @@ impl WritableFileTask {
             FileCommand::Resize { size, only_longer: true, answer, .. } if size <= self.core.size() => {
                 reply(answer, Ok(()));
             }
-            FileCommand::Resize { handle, size, answer, .. } => reply(answer, self.resize(handle, size).await),
+            FileCommand::Resize { handle, size, answer, .. } => {
+                reply(answer, self.resize(handle, size).await)
+            }
             FileCommand::Zero { handle, range, keeps_size, answer } => {
                 reply(answer, self.zero(handle, range, keeps_size).await);
             }
@@ -74,7 +76,8 @@ impl WritableFileTask {
             }
             FileCommand::Release { handle, answer } => {
                 self.blocked.forget(handle);
-                self.later.retain(|later| !matches!(later, FileCommand::Write(write) if write.handle == handle));
+                self.later
+                    .retain(|later| !matches!(later, FileCommand::Write(write) if write.handle == handle));
                 let request = self.expect(answer);
                 self.step(Event::Released { request, handle }).await;
             }

@@ -94,7 +94,9 @@ impl WritableFileTask {
         match written {
             Ok(()) => self.answer_write(write),
             // The end of the publication frees its stages, or lets a stream begin.
-            Err(WriteRejection::Full) if self.publication.is_some() => self.later.push(FileCommand::Write(write)),
+            Err(WriteRejection::Full) if self.publication.is_some() => {
+                self.later.push(FileCommand::Write(write))
+            }
             Err(WriteRejection::Full) => reply(write.answer, Err(Errno::NOSPC)),
             Err(WriteRejection::Failed(errno)) => reply(write.answer, Err(errno)),
             Err(WriteRejection::Blocked) => {

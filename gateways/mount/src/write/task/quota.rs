@@ -58,7 +58,8 @@ impl WritableFileTask {
         let QuotaGrowth { claim, looked } = &mut self.growth;
         if looked.is_none_or(|(there, until)| there != directory || until <= Instant::now()) {
             let found = self.shared.with_quotas(directory).await;
-            let believed_for = if found.is_some() { RECHECK_INTERVAL } else { RECHECK_INTERVAL_AFTER_FAILURE };
+            let believed_for =
+                if found.is_some() { RECHECK_INTERVAL } else { RECHECK_INTERVAL_AFTER_FAILURE };
             *looked = Some((directory, Instant::now() + believed_for));
             if let Some(found) = found {
                 claim.move_to(&found);

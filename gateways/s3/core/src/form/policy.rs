@@ -6,7 +6,7 @@ use std::time::SystemTime;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::{PostForm, IGNORED};
+use super::{IGNORED, PostForm};
 use crate::refusal::{Result, refuse};
 
 /// The fields that need no condition. A checksum can only restrict an upload, and its signer has not seen the

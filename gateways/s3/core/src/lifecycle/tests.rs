@@ -5,11 +5,20 @@ use proptest::prelude::*;
 use super::*;
 
 fn expire(id: &str, prefix: &str, days: u32) -> BucketLifecycleRule {
-    BucketLifecycleRule { id: id.to_owned(), prefix: prefix.to_owned(), expire_days: Some(days), ..BucketLifecycleRule::default() }
+    BucketLifecycleRule {
+        id: id.to_owned(),
+        prefix: prefix.to_owned(),
+        expire_days: Some(days),
+        ..BucketLifecycleRule::default()
+    }
 }
 
 fn abort(prefix: &str, days: u32) -> BucketLifecycleRule {
-    BucketLifecycleRule { prefix: prefix.to_owned(), abort_days: Some(days), ..BucketLifecycleRule::default() }
+    BucketLifecycleRule {
+        prefix: prefix.to_owned(),
+        abort_days: Some(days),
+        ..BucketLifecycleRule::default()
+    }
 }
 
 fn expiring(directories: &[(&str, u64)]) -> Policies {
@@ -60,9 +69,16 @@ fn putting_back_what_was_shown_shortens_nothing() {
 
 #[test]
 fn a_rule_for_markers_holds_only_with_one_for_old_versions() {
-    let markers = BucketLifecycleRule { prefix: "a/half".to_owned(), ends_markers: Some(true), ..BucketLifecycleRule::default() };
-    let versions =
-        |prefix: &str| BucketLifecycleRule { prefix: prefix.to_owned(), noncurrent_days: Some(1), ..BucketLifecycleRule::default() };
+    let markers = BucketLifecycleRule {
+        prefix: "a/half".to_owned(),
+        ends_markers: Some(true),
+        ..BucketLifecycleRule::default()
+    };
+    let versions = |prefix: &str| BucketLifecycleRule {
+        prefix: prefix.to_owned(),
+        noncurrent_days: Some(1),
+        ..BucketLifecycleRule::default()
+    };
     let refusal = Configuration::new(vec![markers.clone(), versions("a/half/")], None).unwrap_err();
     assert_eq!(refusal.code, "NotImplemented");
     let rules = put(&[markers, versions("a/")]);

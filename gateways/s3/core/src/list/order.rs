@@ -47,7 +47,8 @@ mod tests {
 
     #[test]
     fn markers_go_between_versions() {
-        let order = VersionListOrder(vec![Element::Version, Element::Marker, Element::Version, Element::Marker]);
+        let order =
+            VersionListOrder(vec![Element::Version, Element::Marker, Element::Version, Element::Marker]);
         let markers = "<R><DeleteMarker>2</DeleteMarker><DeleteMarker>4</DeleteMarker><VersionIdMarker/>";
         assert_eq!(order.apply(markers), markers);
         assert_eq!(

@@ -127,14 +127,21 @@ impl<V> VersionLister<V> {
                     }
                     if let Some(version) = versions.rest.filter(|_| !self.has_more) {
                         self.found.push_front(Item::Object(key.clone(), KeyVersionBatch::default()));
-                        return VersionListStep::Key { after: Marker { key, version }, limit: self.remaining() + 1 };
+                        return VersionListStep::Key {
+                            after: Marker { key, version },
+                            limit: self.remaining() + 1,
+                        };
                     }
                 }
                 None => {
                     self.keys.query.items_max = self.remaining();
                     let reads = self.keys.reads();
                     if self.keys.items.is_empty() {
-                        return if reads.is_empty() { VersionListStep::Done } else { VersionListStep::Directories(reads) };
+                        return if reads.is_empty() {
+                            VersionListStep::Done
+                        } else {
+                            VersionListStep::Directories(reads)
+                        };
                     }
                     self.found.extend(self.keys.items.drain(..));
                 }
@@ -198,7 +205,11 @@ mod tests {
 
     impl ModelVersionStore {
         fn new(entries: BTreeMap<String, Vec<bool>>, page_max: usize) -> ModelVersionStore {
-            ModelVersionStore { tree: ModelDirectoryTree::of(&entries.keys().cloned().collect()), entries, page_max }
+            ModelVersionStore {
+                tree: ModelDirectoryTree::of(&entries.keys().cloned().collect()),
+                entries,
+                page_max,
+            }
         }
 
         fn versions(&self, key: &str, from: usize) -> KeyVersionBatch<usize> {

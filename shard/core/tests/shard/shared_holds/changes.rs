@@ -24,8 +24,8 @@ enum GeneratedOp {
 }
 
 fn generated_ops() -> impl Strategy<Value = GeneratedOp> {
-    let likely =
-        (0..KINDS, prop::array::uniform4(0usize..1000)).prop_map(|(kind, picks)| GeneratedOp::Likely(kind, picks));
+    let likely = (0..KINDS, prop::array::uniform4(0usize..1000))
+        .prop_map(|(kind, picks)| GeneratedOp::Likely(kind, picks));
     let any = prop_oneof![client_ops(), local_ops(), steps(), janitor_ops()];
     prop_oneof![4 => likely, 1 => any.prop_map(|op| GeneratedOp::Any(Box::new(op)))]
 }

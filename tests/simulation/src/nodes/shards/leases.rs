@@ -100,7 +100,9 @@ impl ShardStore {
         let now = self.me.now(kernel).monotonic;
         let over: Vec<KeptRead> = self.leases.kept.extract_if(.., |read| read.until <= now).collect();
         for KeptRead { waiter, shard, op, .. } in over {
-            if let Some(answer) = self.read(kernel, PendingShardRead::new(waiter, shard, Op::AwaitChange(op), None))? {
+            if let Some(answer) =
+                self.read(kernel, PendingShardRead::new(waiter, shard, Op::AwaitChange(op), None))?
+            {
                 self.answer(kernel, waiter, answer);
             }
         }

@@ -10,9 +10,9 @@ use eggs_proto::lease::READER_LEASE;
 use eggs_proto::pb::shard_reply::Result as Answer;
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::{ServiceError, ShardError, ShardId, pb};
-use eggs_shard_core::shared_holds::{SharedHoldAdmission, AdmittedWrite, SharedHolds, WRITE_WAIT_MAX, Wake};
+use eggs_shard_core::shared_holds::{AdmittedWrite, SharedHoldAdmission, SharedHolds, WRITE_WAIT_MAX, Wake};
 
-use super::{ShardStore, PendingShardWrite, storage};
+use super::{PendingShardWrite, ShardStore, storage};
 use crate::bug::Bug;
 use crate::kernel::{Kernel, NodeId};
 use crate::nodes::encode;
@@ -121,7 +121,12 @@ impl Readers {
 
     /// Returns the total wait if it exceeds the bound of HO-12: one lease lifetime, after first waiting out
     /// the readers of an earlier leader.
-    fn waits_too_long(&mut self, writing: &PendingShardWrite, until: Duration, now: Duration) -> Option<Duration> {
+    fn waits_too_long(
+        &mut self,
+        writing: &PendingShardWrite,
+        until: Duration,
+        now: Duration,
+    ) -> Option<Duration> {
         self.attempts.retain(|_, (_, latest)| now - *latest < ATTEMPTS_APART_MAX);
         let (first, latest) =
             self.attempts.entry((writing.shard, encode(&writing.write))).or_insert((now, now));

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 
 use eggs_tests::{Ctl, OtherUser, TOO_LONG, Up, bytes, scratch, until, write_private};
 
-use super::browser::{BrowserResponse, Browser};
+use super::browser::{Browser, BrowserResponse};
 
 struct Link {
     id: String,

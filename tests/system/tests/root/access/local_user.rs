@@ -130,7 +130,9 @@ fn whoever_has_gone_already_is_a_stranger() {
     run(&mut shell, &request_bytes(REGISTRY, &add("leaves")), TOO_LONG).ok();
     assert!(has_half_closed_connection(address.port()), "the connection waits for the daemon");
     up.process().signal(Signal::CONT);
-    until("the daemon has closed the connection", TOO_LONG, || (!has_half_closed_connection(address.port())).then_some(()));
+    until("the daemon has closed the connection", TOO_LONG, || {
+        (!has_half_closed_connection(address.port())).then_some(())
+    });
     let users = ctl.ok("user ls --json").text();
     assert!(users.contains("waits") && !users.contains("leaves"), "{users}");
     up.stop();

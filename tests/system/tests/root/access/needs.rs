@@ -340,7 +340,8 @@ async fn plant_column(
 ) -> Vec<Cell> {
     let mut cells = Vec::new();
     let is_lock = |need| matches!(need, Need::LockedSnapshot | Need::ObjectLock);
-    let needs = Need::ALL.into_iter().filter(|&need| door != DestroyerInterface::RequestOfAdmin || is_lock(need));
+    let needs =
+        Need::ALL.into_iter().filter(|&need| door != DestroyerInterface::RequestOfAdmin || is_lock(need));
     let rows = needs.flat_map(|need| cases(need).iter().map(move |&case| (need, case)));
     for (need, case) in rows.filter(|&(_, case)| is_wanted(case)) {
         for place in ["near", "far"] {
@@ -422,7 +423,8 @@ impl Cell {
     }
 
     async fn has_waste(&self, client: &Client) -> bool {
-        let is_retained = self.door == DestroyerInterface::Janitor && matches!(self.case, Case::Retained | Case::Expired);
+        let is_retained =
+            self.door == DestroyerInterface::Janitor && matches!(self.case, Case::Retained | Case::Expired);
         !is_retained && self.deaths(client).await.iter().any(|death| death.name == "waste")
     }
 
@@ -503,7 +505,9 @@ fn no_destroyer_takes_what_is_needed_and_a_purge_takes_it_once_it_is_not() {
             DestroyerInterface::Command => faults.extend(cell.command(&ctl)),
             DestroyerInterface::CommandWithGrant => faults.extend(cell.command(&ann)),
             DestroyerInterface::CommandOfMember => faults.extend(cell.command(&member)),
-            DestroyerInterface::Library => dead.iter().for_each(|death| drop(runtime.block_on(client.purge(death)))),
+            DestroyerInterface::Library => {
+                dead.iter().for_each(|death| drop(runtime.block_on(client.purge(death))))
+            }
             DestroyerInterface::RequestWithGrant => {
                 dead.into_iter().for_each(|death| runtime.block_on(request_purge(&plain, death)));
             }

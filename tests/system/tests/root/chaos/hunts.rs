@@ -7,7 +7,7 @@ use std::path::Path;
 use eggs_tests::{Outcome, Process, TOO_LONG, binary, checkout, rounds, run, seed, until};
 use rustix::process::Signal;
 
-use super::{LATE, ChaosFixture, assert_has, finish, read};
+use super::{ChaosFixture, LATE, assert_has, finish, read};
 
 /// Runs `chaos WORDS -- sh -c SCRIPT`. In the script, `$a` and `$b` are the mounts.
 fn with_script(scene: &ChaosFixture, words: &str, script: &str) -> Outcome {

@@ -8,7 +8,7 @@ use std::process::Command;
 use eggs_tests::{OtherUser, Process, TOO_LONG, Up, binary, checkout, is_mounted, until};
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::{LATE, ChaosFixture, assert_has, finish, read, server_in};
+use super::{ChaosFixture, LATE, assert_has, finish, read, server_in};
 
 fn kill(server: i32) {
     kill_process(Pid::from_raw(server).unwrap(), Signal::KILL).unwrap();

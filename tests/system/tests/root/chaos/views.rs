@@ -14,7 +14,7 @@ use rand::Rng as _;
 use rustix::io::Errno;
 use serde_json::Value;
 
-use super::{LATE, ChaosFixture, assert_has, read};
+use super::{ChaosFixture, LATE, assert_has, read};
 
 fn names(directory: &Path) -> Vec<String> {
     fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect()

@@ -229,7 +229,11 @@ fn eight_programs_keep_to_the_size_and_a_scan_leaves_hits() {
     assert!(hits[2] > 40, "{hits:?} hits in passes over twice the size; plain LRU has none");
     open(&directory, size).clear().unwrap();
     std::thread::scope(|scope| (0..8).for_each(|_| _ = scope.spawn(pass)));
-    assert!((size / 4..size + 8 * 110_000).contains(&cached_bytes(&directory)), "{}", cached_bytes(&directory));
+    assert!(
+        (size / 4..size + 8 * 110_000).contains(&cached_bytes(&directory)),
+        "{}",
+        cached_bytes(&directory)
+    );
     up.stop();
 }
 

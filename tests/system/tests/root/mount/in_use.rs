@@ -52,8 +52,16 @@ struct RemovalScenario {
 const SCENARIOS: [RemovalScenario; 5] = [
     RemovalScenario { directory: "/removed", commands: &["rm -r /removed"], kept_in: "" },
     RemovalScenario { directory: "/a/b/purged", commands: &["rm -r /a/b", "purge /a --yes"], kept_in: "/a" },
-    RemovalScenario { directory: "/site", commands: &["mkdir /next", "publish /next /site"], kept_in: "/site" },
-    RemovalScenario { directory: "/unshared/copied", commands: &["rm -r /unshared/copied"], kept_in: "/unshared" },
+    RemovalScenario {
+        directory: "/site",
+        commands: &["mkdir /next", "publish /next /site"],
+        kept_in: "/site",
+    },
+    RemovalScenario {
+        directory: "/unshared/copied",
+        commands: &["rm -r /unshared/copied"],
+        kept_in: "/unshared",
+    },
     RemovalScenario {
         directory: "/ann/granted",
         commands: &["rm -r /ann/granted", "purge /ann --yes"],

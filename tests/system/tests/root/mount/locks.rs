@@ -74,8 +74,8 @@ fn holders_see_changes_without_the_expiry_of_names() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl().with_variables(&[("EGGS_TEST_NO_EXPIRE_ONLY", "1".to_owned())]);
-    let mounts =
-        ["0", "1"].map(|name| MountedDirectory::start_by(&ctl, &folder.path().join(name), "/", LONG_LOCK_TTL));
+    let mounts = ["0", "1"]
+        .map(|name| MountedDirectory::start_by(&ctl, &folder.path().join(name), "/", LONG_LOCK_TTL));
     for function in ["directories", "freshness"] {
         run(&mut python(function, &mounts), b"", 3 * TOO_LONG).ok();
     }
@@ -214,8 +214,9 @@ fn sqlite_keeps_every_commit_through_partitions() {
     network.on_client(|| cluster.ctl().ok("policy set / span=4K:inline,64M:mirror2"));
     let shuckle = cluster.address(0, "shuckle");
     let mounts = [1, 2].map(|host| {
-        network
-            .on_host(host, || MountedDirectory::start(shuckle, &folder.path().join(host.to_string()), SHORT_LOCK_TTL))
+        network.on_host(host, || {
+            MountedDirectory::start(shuckle, &folder.path().join(host.to_string()), SHORT_LOCK_TTL)
+        })
     });
     commit_through(
         mounts,

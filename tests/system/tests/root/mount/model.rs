@@ -152,7 +152,8 @@ fn compare(steps: &[Step], mounts: &[MountedDirectory; 2], memory: &Path) -> Res
     }
     for path in paths() {
         for (mount, root) in roots.iter().enumerate() {
-            let looks = (describe_with_mode(&expected.path().join(&path)), describe_with_mode(&root.join(&path)));
+            let looks =
+                (describe_with_mode(&expected.path().join(&path)), describe_with_mode(&root.join(&path)));
             same(&format!("{} in mount {mount} in the end", path.display()), looks.0, looks.1)?;
         }
     }

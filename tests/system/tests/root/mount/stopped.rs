@@ -46,7 +46,10 @@ fn killed_writers_keep_what_they_wrote_and_destroy_nothing() {
         assert_undeleted(up, "/kill-old.unfinished");
         let listed = up.ctl().ok("mounts").text();
         let command = "eggsctl undelete /many-open-kill-old.unfinished";
-        assert!(listed.contains(command) && !up.ctl().run(["doctor"]).text().contains(UNKNOWN_CLOSERS_WARNING), "{listed}");
+        assert!(
+            listed.contains(command) && !up.ctl().run(["doctor"]).text().contains(UNKNOWN_CLOSERS_WARNING),
+            "{listed}"
+        );
     });
 }
 

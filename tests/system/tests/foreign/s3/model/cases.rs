@@ -3,7 +3,7 @@
 
 use eggs_tests::reserve_port;
 
-use super::{ModelRound, ModelCluster};
+use super::{ModelCluster, ModelRound};
 
 const CASES: [(&str, &str); 18] = [
     ("expire does not go where files are kept longer",

@@ -8,7 +8,7 @@ use eggs_tests::{Outcome, bytes};
 
 use super::ledger::{Moment, Tree, Version, elements, parse};
 use super::verbs::Verb;
-use super::{Action, QUOTA_BYTES, ModelRound};
+use super::{Action, ModelRound, QUOTA_BYTES};
 
 /// Timeout for a `chmod` to apply to history. A mount applies it within a second.
 const REVOKED_WITHIN: Duration = Duration::from_secs(5);
