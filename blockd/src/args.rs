@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_does_not_become_the_name_of_a_new_disk() {
+    fn disk_list_is_rejected_as_a_single_path() {
         for list in ["/a:HDD, /b:HDD", "a,b:HDD", "/a:HDD /b:HDD", "/a:HDD;/b:HDD", " /a:HDD", "~/a:HDD"] {
             assert!(list.parse::<DiskSpec>().is_err(), "{list}");
         }

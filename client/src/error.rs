@@ -419,7 +419,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn which_disks_there_are_too_few_of_is_said() {
+    fn error_names_the_kind_of_disks_that_are_lacking() {
         let few = ShardError::NoBlockServices.with("4+2 needs 6 FLASH disks that take blocks, there are 4");
         let error = ClientError::from_shard(&few, "/f");
         assert_eq!(error.refusal(), Some(Refusal::NoSpace));
@@ -438,7 +438,7 @@ mod tests {
     }
 
     #[test]
-    fn the_role_that_is_missing_is_said() {
+    fn error_names_the_missing_role() {
         let message = "permission denied: purging needs the role admin, and ann is a writer";
         let refused = pb::Error { message: message.to_owned(), ..ShardError::Unauthorized.bare() };
         let error = ClientError::from_shard(&refused, "/f");
@@ -447,7 +447,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_time_that_can_be_read_is_said() {
+    fn error_names_the_oldest_readable_time() {
         let collected = pb::Error { oldest: 1_700_000_000_000_000_001, ..ShardError::Collected.bare() };
         let error = ClientError::from_shard(&collected, "/d");
         assert_eq!(error.refusal(), Some(Refusal::Other));

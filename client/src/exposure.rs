@@ -85,7 +85,7 @@ impl Client {
     /// Returns notes on the share links of the directories `above`, and on all share links in `tree`.
     async fn link_notes(&self, above: &[InodeId], tree: &[InodeId]) -> Result<Vec<String>> {
         let directories = above.iter().chain(tree).map(|directory| directory.0).collect::<Vec<_>>();
-        if directories.is_empty() || !self.is_closed() || !self.shared.map().has_level_needs {
+        if directories.is_empty() || !self.is_closed() || !self.shared.map().has_level_0_4_0 {
             return Ok(Vec::new());
         }
         let settings = self.shared.ask_registry(pb::FindSettings { directories }).await?.directories;

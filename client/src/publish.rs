@@ -183,7 +183,7 @@ impl Client {
                     Ok(dropped) => {
                         let inode = new.inode;
                         let has_moved_versions =
-                            old.as_ref().is_some_and(has_versioning) && !self.shared.map().has_level_drives;
+                            old.as_ref().is_some_and(has_versioning) && !self.shared.map().has_level_0_5_0;
                         let old = old.map(|old| old.inode);
                         let at = self.named_at(destination, inode).await;
                         let not_removed = match old.filter(|_| !becomes_version) {

@@ -17,7 +17,7 @@ use eggs_daemon::registry::Registry;
 use eggs_daemon::registry::notes::is_recorded;
 use eggs_machine::Table;
 use eggs_proto::access::{Caller, Needs};
-use eggs_proto::limits::{LEVEL_NEEDS, SLOW_TRANSACTION, SLOW_TRANSACTIONS_MAX, TRANSACTION_STEP_BYTES_MAX};
+use eggs_proto::limits::{LEVEL_0_4_0, SLOW_TRANSACTION, SLOW_TRANSACTIONS_MAX, TRANSACTION_STEP_BYTES_MAX};
 use eggs_proto::pb::begin_transaction::Op as Intent;
 use eggs_proto::pb::crossdir_reply::Result as Answer;
 use eggs_proto::pb::crossdir_request::Op;
@@ -79,7 +79,7 @@ impl CrossdirHandler {
         caller: &Caller,
     ) -> Result<Answer, pb::Error> {
         let level = self.joined.get().map_or(0, |(_, shards)| shards.level());
-        let registry = self.registry.get().filter(|registry| level.max(registry.level()) >= LEVEL_NEEDS);
+        let registry = self.registry.get().filter(|registry| level.max(registry.level()) >= LEVEL_0_4_0);
         let (Some(Op::PurgeInode(op)), Some(registry)) =
             (&request.op, registry.filter(|_| is_recorded(caller)))
         else {
@@ -157,7 +157,7 @@ impl CrossdirHandler {
         let is_limited = areas::check_role(op, caller, &[]).is_err();
         let Op::PurgeInode(op) = op else { return Ok(()) };
         let registry = self.registry.get().ok_or(CrossdirError::Busy)?;
-        if level.max(registry.level()) < LEVEL_NEEDS {
+        if level.max(registry.level()) < LEVEL_0_4_0 {
             return Ok(());
         }
         let entries = vec![purges::entry(op)];

@@ -290,7 +290,7 @@ fn names(answer: &shard_reply::Result) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn three_hosts_answer_as_one_and_one_may_go() {
+async fn three_replicas_act_as_one_and_survive_losing_a_host() {
     let folder = tempfile::tempdir().unwrap();
     let (_fake, shuckle) = registry(3).await;
     let mut hosts = Vec::new();
@@ -390,7 +390,7 @@ async fn three_hosts_answer_as_one_and_one_may_go() {
 /// RE-1: a daemon that has lost its log does not start if no other host has its data. If others have it, the
 /// daemon starts as a new, empty store.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lost_log_is_put_aside_only_where_others_have_it() {
+async fn store_with_lost_log_restarts_empty_only_if_replicated() {
     let folder = tempfile::tempdir().unwrap();
     let (fake, shuckle) = registry(1).await;
     let hosts = [Host::start(folder.path(), "a", eggs_testkit::reserve_port(), &shuckle).await];

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use eggs_client::{ClientError, Refusal};
 use eggs_janitor_core::areas::{Marking, marking_to_check};
-use eggs_proto::limits::{LEVEL_AREAS, LEVEL_NEEDS};
+use eggs_proto::limits::{LEVEL_0_4_0, LEVEL_AREAS};
 use eggs_proto::pb::{self, AreaState};
 use tokio::sync::watch;
 
@@ -57,7 +57,7 @@ async fn round(
         let key = (area.number, area.state());
         markings.insert(key, before.remove(&key).unwrap_or_else(|| Marking::new(area)));
     }
-    if context.map.get().level >= LEVEL_NEEDS {
+    if context.map.get().level >= LEVEL_0_4_0 {
         due.send_replace(areas.into_iter().filter(|area| marking_to_check(area).is_some()).collect());
     }
     let has_work = !markings.is_empty();

@@ -177,13 +177,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_arguments_hold_together() {
+    fn argument_definitions_are_valid() {
         JanitorArgs::command().debug_assert();
         assert_eq!(Settings::default().limits(), Limits::default());
     }
 
     #[test]
-    fn flags_give_the_same_settings_again() {
+    fn settings_round_trip_through_flags() {
         let times = ["x", "--scrub-period", "1h 30min", "--lost-after", "0s", "--spread-interval", "0s"];
         let typed = times.iter().chain(&["--no-rebalance", "--repair-rate", "7"]);
         let settings = SettingsParser::parse_from(typed).settings;
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused() {
+    fn invalid_values_are_rejected() {
         for wrong in [
             ["--scrub-period", "1s"],
             ["--lost-after", "soon"],

@@ -388,7 +388,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_janitor_that_was_relieved_tells_no_old_progress_when_it_works_again() {
+    fn janitor_chosen_again_reports_no_stale_job_progress() {
         let mut jobs = vec![pb::JobProgress { id: 1, ..Default::default() }];
         assert_eq!(progress_to_report(&mut jobs, true).len(), 1);
         assert_eq!(progress_to_report(&mut jobs, false), []);

@@ -18,7 +18,7 @@ use eggs_client::{Census, ClientError};
 use eggs_janitor_core::expiry::EffectiveExpiry;
 use eggs_janitor_core::places::Places;
 use eggs_janitor_core::tiers::RoundPacer;
-use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::limits::LEVEL_0_4_0;
 use eggs_proto::retention::ALL_TIME;
 use eggs_proto::{InodeId, ShardId, Time, pb};
 use eggs_rules::doubt::DestructiveWork;
@@ -53,7 +53,7 @@ pub(crate) async fn run(context: &JanitorContext) {
 }
 
 fn may_delete(context: &JanitorContext, map: &pb::ClusterMapReply) -> bool {
-    context.is_chosen(map) && map.level >= LEVEL_NEEDS && !DestructiveWork::Collection.waits(map)
+    context.is_chosen(map) && map.level >= LEVEL_0_4_0 && !DestructiveWork::Collection.waits(map)
 }
 
 /// Whether a directory has `expire` of its own, or had it recently.

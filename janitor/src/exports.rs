@@ -26,7 +26,7 @@ use eggs_janitor_core::exports::{
     Entries, WAIT_MAX, WATCHED_FOR, is_assigned, is_foreign, is_in_transition, watched_for,
 };
 use eggs_proto::backups;
-use eggs_proto::limits::{LEVEL_DRIVES, LEVEL_NEEDS, LEVEL_TIERS, PATH_BYTES_MAX};
+use eggs_proto::limits::{LEVEL_0_4_0, LEVEL_0_5_0, LEVEL_TIERS, PATH_BYTES_MAX};
 use eggs_proto::pb::ExportOutcome;
 use eggs_proto::tiers::birthmarks;
 use eggs_proto::{InodeId, Time, pb};
@@ -269,7 +269,7 @@ async fn report_failure(context: &JanitorContext, export: pb::Export, why: &Expo
     let outcome = match why {
         ExportRoundError::NoDirectory if stores_outcomes(context) => ExportOutcome::NoDirectory,
         ExportRoundError::Foreign => ExportOutcome::Foreign,
-        ExportRoundError::Emptied { .. } if context.map.get().level >= LEVEL_DRIVES => ExportOutcome::Emptied,
+        ExportRoundError::Emptied { .. } if context.map.get().level >= LEVEL_0_5_0 => ExportOutcome::Emptied,
         _ => ExportOutcome::Unspecified,
     };
     if (problem != export.problem || outcome != export.outcome()) && is_own(context, export.id) {
@@ -285,7 +285,7 @@ async fn report_failure(context: &JanitorContext, export: pb::Export, why: &Expo
 
 /// Whether the registry keeps `outcome` and `left_out`. Without them, every problem counts as a failure.
 fn stores_outcomes(context: &JanitorContext) -> bool {
-    context.map.get().level >= LEVEL_NEEDS
+    context.map.get().level >= LEVEL_0_4_0
 }
 
 async fn round(

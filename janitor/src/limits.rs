@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use eggs_client::{ClientError, Usage};
 use eggs_janitor_core::limits::nearly_full;
-use eggs_proto::limits::{LEVEL_NEEDS, LEVEL_TOTALS, SHARDS};
+use eggs_proto::limits::{LEVEL_0_4_0, LEVEL_TOTALS, SHARDS};
 use eggs_proto::{InodeId, ShardId, Time, pb};
 use eggs_trees::{ClusterPath, TreePath, Trees};
 
@@ -109,7 +109,7 @@ impl QuotaMonitor {
         past_bytes: u64,
         limit: u64,
     ) -> bool {
-        if !context.collects() || context.map.get().level < LEVEL_NEEDS {
+        if !context.collects() || context.map.get().level < LEVEL_0_4_0 {
             return false;
         }
         let is_same = |last: &LastHistoryCount| last.past_bytes == past_bytes && last.limit == limit;

@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_given_up_before_is_said() {
+    fn message_mentions_disks_that_were_already_written_off() {
         let some = Disks::default();
         let unasked = unasked(&Limits::default(), &some);
         assert_eq!(unasked, "2 disks or, while most disks are up, 1 whole host");
@@ -137,7 +137,7 @@ mod tests {
 
     /// RG-39.
     #[test]
-    fn no_disk_is_given_up_after_a_restore_until_an_admin_has_looked() {
+    fn no_write_off_after_a_restore_until_it_is_reviewed() {
         let after = |unreviewed| {
             let backup_settings = Some(pb::BackupSettings { restores: 1, unreviewed, ..Default::default() });
             in_force(Limits::default(), &pb::ClusterMapReply { backup_settings, ..Default::default() }).after
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_janitor_that_works_believes_a_registry_that_has_heard_of_all() {
+    fn map_is_trusted_only_by_chosen_janitor_after_all_hosts_reported() {
         let janitor = pb::JanitorInfo { boot: 7, alive: true, ..Default::default() };
         let map = pb::ClusterMapReply { janitor: Some(janitor.clone()), ..Default::default() };
         assert!(is_trustworthy(&map, 7));

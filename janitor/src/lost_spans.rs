@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_new_is_named_and_not_more_than_fits_a_line() {
+    fn only_new_losses_are_named_and_the_list_is_truncated() {
         let mut before = LostSpans::default();
         let mut now = LostSpans::default();
         before.insert(key(1, 0));

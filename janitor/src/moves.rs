@@ -9,7 +9,7 @@ use std::time::Duration;
 use eggs_client::internal::Internal;
 use eggs_client::upkeep::DirectoryEntry;
 use eggs_client::{ClientError, Replace};
-use eggs_proto::limits::LEVEL_DRIVES;
+use eggs_proto::limits::LEVEL_0_5_0;
 use eggs_proto::names::{MOVER, MOVER_KEY, MOVING};
 use eggs_proto::{InodeId, ShardId, pb};
 use eggs_rules::doubt::DestructiveWork;
@@ -37,7 +37,7 @@ pub(crate) async fn run(context: &JanitorContext) {
         tokio::time::sleep(context.settings.tier_interval.max(PAUSE_MIN)).await;
         context
             .until_next_round(|map| {
-                context.is_chosen(map) && map.level >= LEVEL_DRIVES && !DestructiveWork::Collection.waits(map)
+                context.is_chosen(map) && map.level >= LEVEL_0_5_0 && !DestructiveWork::Collection.waits(map)
             })
             .await;
         if let Err(error) = watch.round(context).await {

@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_said_of_repair_on_the_whole_goes_when_nothing_is_left_of_it() {
+    fn overall_repair_task_is_removed_when_empty() {
         let board = Board::default();
         board.update(Kind::JanitorTaskRepair, 7, Time(1), |_| {});
         board.repair_on_the_whole(Time(1), |task| task.state = "2 disks are away".into());
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn tasks_are_told_with_their_rate_until_they_are_over() {
+    fn tasks_are_reported_with_their_rate_until_removed() {
         let board = Board::default();
         let second = 1_000_000_000;
         board.update(Kind::JanitorTaskRepair, 7, Time(second), |task| task.bytes_total = 100_000);

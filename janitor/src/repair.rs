@@ -588,14 +588,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_most_urgent_have_a_head_start_that_ends() {
+    fn repairs_begin_after_enough_spans_or_a_timeout() {
         assert!(!work_begins(HEAD_START - 1, Duration::ZERO));
         assert!(work_begins(HEAD_START, Duration::ZERO));
         assert!(work_begins(1, HEAD_START_TIME), "some shard is silent");
     }
 
     #[test]
-    fn a_span_that_cannot_be_read_has_nothing_to_spare() {
+    fn negative_redundancy_is_clamped_to_zero() {
         assert_eq!([-3, 0, 2].map(clamped), [0, 0, 2]);
     }
 }

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use eggs_client::upkeep::{Change, Need};
 use eggs_client::{Client, ClientError, Directory, Entry, ListOptions};
-use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::limits::LEVEL_0_4_0;
 use eggs_proto::{InodeId, pb};
 use pb::JanitorTaskKind::JanitorTaskRestripe as Restripe;
 use prost::Message;
@@ -240,7 +240,7 @@ async fn page(
 fn spared(progress: &mut pb::JobProgress, need: Need, level: u32) -> &mut u64 {
     match need {
         // Replicas running 0.3.0 would drop the other counters.
-        _ if level < LEVEL_NEEDS => &mut progress.files_failed,
+        _ if level < LEVEL_0_4_0 => &mut progress.files_failed,
         Need::HardLink => &mut progress.spared_for_links,
         Need::Borrower => &mut progress.spared_for_borrowers,
         Need::LockedSnapshot => &mut progress.spared_for_locked_snapshots,
@@ -283,7 +283,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_way_too_long_for_a_cursor_is_told_as_far_as_it_goes() {
+    fn overlong_path_is_truncated_in_the_cursor() {
         let way: Vec<RestripePosition> =
             (0..5000).map(|directory| RestripePosition { directory, after: "name".into() }).collect();
         let cursor = RestripeCursor::of(&way, RestripePass::Plain);

@@ -330,7 +330,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn inode_ids_have_the_bits_of_the_source_document() {
+    fn inode_id_bit_layout_matches_the_design_document() {
         assert_eq!(InodeId::ROOT.0, 0x0020_0000_0000_0000);
         assert_eq!(InodeId::ROOT, InodeId::new(InodeType::Directory, ShardId(1), 0));
         let file = InodeId::new(InodeType::File, ShardId(1), 3);
@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_read_back_what_they_print() {
+    fn ids_round_trip_through_strings() {
         let id = InodeId::new(InodeType::File, ShardId(7), 9);
         assert_eq!(id.to_string().parse(), Ok(id));
         let cluster = ClusterId([7; 16]);

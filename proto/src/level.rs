@@ -10,14 +10,14 @@
 //! 3. Each shard raises its group's level with an entry in the group's own log.
 
 use crate::limits::{
-    FORMAT_VERSION, LEVEL, LEVEL_DRIVES, LEVEL_NEEDS, LEVEL_PAST, LEVEL_PLACEHOLDERS, LEVEL_TARGETS,
+    FORMAT_VERSION, LEVEL, LEVEL_0_4_0, LEVEL_0_5_0, LEVEL_0_6_0, LEVEL_PAST, LEVEL_PLACEHOLDERS,
 };
 use crate::pb::{ClusterMapReply, StoreKind};
 
 /// Each level that a cluster can switch to, lowest first, with the version of data directories that programs
 /// below it refuse.
 pub const FORMATS: [(u32, u32); 5] =
-    [(LEVEL_PAST, 3), (LEVEL_PLACEHOLDERS, 4), (LEVEL_NEEDS, 5), (LEVEL_DRIVES, 6), (LEVEL_TARGETS, 7)];
+    [(LEVEL_PAST, 3), (LEVEL_PLACEHOLDERS, 4), (LEVEL_0_4_0, 5), (LEVEL_0_5_0, 6), (LEVEL_0_6_0, 7)];
 const _: () = assert!(matches!(FORMATS, [.., (LEVEL, FORMAT_VERSION)]), "a new level needs a row of its own");
 
 /// The kinds of stores that have replicas.
@@ -53,7 +53,7 @@ mod tests {
     }
 
     #[test]
-    fn one_store_of_an_older_version_holds_new_commands_back() {
+    fn one_older_store_keeps_the_level_down() {
         let mut map = ClusterMapReply::default();
         assert_eq!((of_all(&map, SHARD), of_cluster(&map)), (0, 0));
         map.stores = vec![store(SHARD, 1), store(StoreKind::StoreCrossdir, 0), store(SHARD, 2)];
@@ -69,7 +69,7 @@ mod tests {
 
     /// A store is stopped for a downgrade, while the last of the other stores starts with the new version.
     #[test]
-    fn a_store_that_is_away_may_return_with_an_older_version() {
+    fn offline_store_may_return_with_an_older_version() {
         let mut map =
             ClusterMapReply { stores: vec![store(SHARD, 2), store(SHARD, 2)], ..Default::default() };
         assert_eq!(of_all(&map, SHARD), 2);

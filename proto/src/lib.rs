@@ -22,6 +22,8 @@ mod disk_scrub;
 pub mod errors;
 pub mod flags;
 pub mod ids;
+#[doc(hidden)]
+pub mod leader_epochs;
 pub mod lease;
 pub mod level;
 pub mod limits;
@@ -38,8 +40,6 @@ pub mod pass;
 pub mod permission;
 pub mod policy;
 pub mod properties;
-#[doc(hidden)]
-pub mod reigns;
 pub mod retention;
 pub mod room;
 pub mod settings;

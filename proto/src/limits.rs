@@ -13,7 +13,7 @@ pub const FORMAT_VERSION: u32 = 7;
 ///
 /// Replicas that apply a command differently would diverge, so a command is sent only once the cluster has
 /// switched to its level ([`crate::level`]). No release has level 6 yet, so further changes can join it.
-pub const LEVEL: u32 = LEVEL_TARGETS;
+pub const LEVEL: u32 = LEVEL_0_6_0;
 /// The level from which blocks of files that are being written can be replaced.
 pub const LEVEL_MOVES_IN_WRITING: u32 = 1;
 /// The level from which names, attributes and directories keep their history, publication can be conditional,
@@ -38,12 +38,12 @@ pub const MARK_ITSELF: &[u8] = &[0xff];
 pub const LEVEL_AREAS: u32 = LEVEL_PLACEHOLDERS;
 /// The level from which servers keep what is still needed, and a directory's settings outlive its contents.
 /// 0.3.0 does not know this level.
-pub const LEVEL_NEEDS: u32 = 4;
+pub const LEVEL_0_4_0: u32 = 4;
 /// The level from which layouts adapt to the drives. 0.4.0 does not know this level.
-pub const LEVEL_DRIVES: u32 = 5;
+pub const LEVEL_0_5_0: u32 = 5;
 /// The level from which the registry stores the redundancy target and known damage. 0.5.0 does not know this
 /// level.
-pub const LEVEL_TARGETS: u32 = 6;
+pub const LEVEL_0_6_0: u32 = 6;
 /// Minimum number of files, living or dead, for which a directory has an index of its names by time, from
 /// level 4 on. Smaller directories are cheap to list.
 pub const INDEXED_ENTRIES_MIN: u64 = 2048;

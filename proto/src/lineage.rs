@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lineage_of_any_depth_says_whether_it_is_whole() {
+    fn lineage_of_any_depth_reports_whether_it_is_complete() {
         for depth in [2, 20_000] {
             for (case, end) in
                 [("living", InodeId::ROOT), ("removed", InodeId::NULL), ("moved into a loop", directory(1))]

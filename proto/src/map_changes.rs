@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_map_is_whole_again_whatever_rows_came_and_went() {
+    fn shortened_map_is_restored_after_any_row_changes() {
         let map = |ids: &[u64], last_seen| pb::ClusterMapReply {
             stores: ids.iter().map(|&id| pb::StoreInfo { id, last_seen, ..Default::default() }).collect(),
             ..Default::default()

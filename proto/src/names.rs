@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_of_mounts_are_short_lines() {
+    fn mount_text_is_a_single_bounded_line() {
         assert_eq!(mount_text(b"/a\nb\xff"), "/a b\u{fffd}");
         let long = mount_text("/ü".repeat(MOUNT_TEXT_BYTES_MAX).as_bytes());
         assert_eq!(long.len(), MOUNT_TEXT_BYTES_MAX);
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn names_of_users_are_short_words() {
+    fn user_names_have_limited_length_and_characters() {
         assert!(user_name("ann.b-c_d@example.org") && user_name(&"x".repeat(USER_NAME_BYTES_MAX)));
         for name in ["", "a b", "a:b", "a/b", "ä", "a\n", &"x".repeat(USER_NAME_BYTES_MAX + 1)] {
             assert!(!user_name(name), "{name}");

@@ -365,7 +365,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_admins_say_how_long_the_past_is_kept() {
+    fn only_admins_set_history_retention() {
         let needs = |op| {
             let write = pb::Write { ops: vec![pb::WriteOp { op: Some(op) }], ..Default::default() };
             shard_request::Op::Write(write).needs()
@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn on_a_full_disk_directories_are_removed_and_files_are_moved() {
+    fn full_disk_still_allows_rmdir_and_moves() {
         use write_op::Op;
         assert!(!Op::LocalRmdir(pb::LocalRmdir::default()).needs_room());
         assert!(!Op::LocalMove(pb::LocalMove::default()).needs_room());
@@ -390,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn on_a_full_disk_deadlines_are_extended_and_files_are_not() {
+    fn full_disk_allows_extending_deadlines_but_not_files() {
         let extend = |span| write_op::Op::ExtendEden(pb::ExtendEden { span, ..Default::default() });
         assert!(!extend(None).needs_room());
         assert!(extend(Some(pb::NewSpan::default())).needs_room());

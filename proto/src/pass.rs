@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_pass_with_an_id_has_ways_an_owner_and_a_flag() {
+    fn only_passes_with_an_id_encode_the_level_4_fields() {
         let owner = Some(Owner { uid: 1000, gid: 100 });
         let full = Pass { id: 2, ways: vec![10, 255], owner, ..limited() };
         for (pass, beginning) in [
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pass_with_another_character_is_none() {
+    fn modified_pass_is_rejected() {
         assert_eq!(Pass::open(&pass().sign(&KEY), &KEY), Some(pass()));
         let text = limited().sign(&KEY);
         assert!(text.starts_with("ann:none:3:9:0r,7w,9a:"), "{text}");
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pass_ends_by_epochs_and_with_its_user() {
+    fn pass_expires_by_epoch_or_when_its_user_is_removed() {
         let good = |epoch, removed: &[u64]| {
             let access = Access { closed: true, epoch, removed: removed.to_vec() };
             (pass().is_good(&access), Pass::of_daemon().is_good(&access))

@@ -213,7 +213,7 @@ mod tests {
 
     /// WI-8.
     #[test]
-    fn every_call_of_the_block_services_has_a_line() {
+    fn every_block_service_call_has_a_permission() {
         let service = include_str!("../proto/eggs/v1/block.proto");
         let calls = service.lines().filter_map(|line| line.trim().strip_prefix("rpc ")?.split('(').next());
         let calls: Vec<&str> = calls.collect();

@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_inherits_from_all_above_it() {
+    fn directory_inherits_from_all_ancestors() {
         let cells = |cell_size| Policies { stripe: Some(StripePolicy { cell_size }), ..Policies::default() };
         let [top, below] = [1, 2].map(|n| InodeId::new(InodeType::Directory, ShardId(3), n));
         let gather = |tree: &[(InodeId, Policies, InodeId)]| {
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn policies_that_cannot_be_are_refused() {
+    fn invalid_policies_are_refused() {
         let span = |rules: &[(u32, u32, u32)]| Policies {
             span: Some(SpanPolicy {
                 rules: rules

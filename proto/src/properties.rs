@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn other_contents_lose_the_notes_and_keep_the_rest() {
+    fn new_contents_drop_the_notes_and_keep_other_xattrs() {
         let own = xattrs(&["user.own", "user.mtime", "user.changed", "trusted.a", TAGS]);
         let mut all = [xattrs(&[SOURCE_ETAG, "user.iv"]), own.clone()].concat();
         all.push((RECORD.into(), r#"{"etag":"0","v":1}"#.into()));
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn an_object_of_0_3_0_loses_the_usual_notes() {
+    fn object_from_0_3_0_loses_the_well_known_notes() {
         let mut all = xattrs(&[RECORD, "user.mtime", "user.md5chksum", "user.s3cmd-attrs", "user.own"]);
         drop_notes(&mut all);
         assert_eq!(all, xattrs(&["user.own"]));
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_joins_the_group_of_a_setgid_directory_unless_it_has_a_chosen_one() {
+    fn copy_takes_setgid_directory_group_unless_group_was_chosen() {
         let of = |mode, gid| Permissions { mode, gid, ..Permissions::default() };
         let team = of(0o2770, 50);
         assert_eq!(team.of_copy(of(0o2755, 7), InodeType::File, 7), of(0o755, 50));
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replacement_gets_what_belongs_to_the_name_but_no_privileges() {
+    fn replacement_keeps_name_scoped_properties_but_not_setid() {
         let kept = xattrs(&["security.selinux", "system.posix_acl_access"]);
         let all = [xattrs(&[RECORD, TAGS, CAPABILITIES, "eggs.links", "user.own"]), kept.clone()].concat();
         let old = Permissions { mode: 0o6750, uid: 1, gid: 2, xattrs: all };

@@ -356,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn each_word_is_inherited_by_itself() {
+    fn each_setting_is_inherited_separately() {
         let above = Retention { kept: Some(Kept { daily: Some(7), ..keep(DAY) }), ..Retention::default() };
         let own =
             Retention { kept: Some(Kept { versions: Some(9), ..Kept::default() }), ..Retention::default() };
@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_set_holds_for_another_day_unless_people_say_now() {
+    fn former_policy_applies_for_a_day_unless_now_is_given() {
         let now = Time(100 * DAY);
         let set = |retention, kept: &Kept, now, at_once| changed(retention, kept, &[], now, at_once).unwrap();
         let first = set(None, &keep(30 * DAY), now, true);
@@ -390,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn lifetimes_wait_for_their_day_but_an_object_lock_does_not() {
+    fn lifetime_changes_are_delayed_except_for_object_lock() {
         let now = Time(100 * DAY);
         let change = |retention, set: Kept, unset: &[Lifetime]| {
             changed_with(retention, &set, (&[], unset), now, false).unwrap()
@@ -428,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_without_end_are_refused() {
+    fn too_frequent_changes_are_refused() {
         let mut retention = None;
         for hour in 1..=FORMER_KEPT_MAX as u64 {
             retention = changed(retention, &keep(hour), &[], Time(DAY), false).unwrap();
@@ -438,7 +438,7 @@ mod tests {
     }
 
     #[test]
-    fn a_policy_from_before_keeps_everything() {
+    fn policy_from_0_1_0_keeps_everything() {
         let old = Policies { snapshot: Some(SnapshotPolicy::default()), ..Policies::default() };
         let above = Retention { kept: Some(keep(DAY)), ..Retention::default() };
         let kept = inherit(own(&old), Some(&above)).unwrap().kept.unwrap();
@@ -448,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn old_programs_read_what_is_set() {
+    fn retention_converts_to_and_from_the_0_1_0_format() {
         let policy = SnapshotPolicy { keep_ns: Some(5), keep_versions: None };
         assert_eq!(to_snapshot(&of_snapshot(policy)), Some(policy));
         assert_eq!(of_snapshot(SnapshotPolicy::default()).keep_ns, Some(ALL_TIME));
@@ -456,7 +456,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_that_cannot_be_counted_are_refused() {
+    fn out_of_range_counts_are_refused() {
         assert!(validate(&Kept { versions: Some(VERSIONS_MAX + 1), ..Kept::default() }).is_err());
         assert!(validate(&Kept { versions: Some(ALL_VERSIONS), ..keep(0) }).is_ok());
         assert!(validate(&Kept { daily: Some(367), ..Kept::default() }).is_err());

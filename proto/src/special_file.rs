@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn types_have_the_numbers_of_linux() {
+    fn type_numbers_match_linux() {
         let modes = [(0o010_644, SpecialFile::Fifo), (0o020_600, SpecialFile::CharacterDevice)];
         for (mode, special) in
             modes.into_iter().chain([(0o060_000, SpecialFile::BlockDevice), (0o140_777, SpecialFile::Socket)])

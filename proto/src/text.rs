@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn periods_have_the_unit_that_people_would_say() {
+    fn periods_use_the_natural_unit() {
         let periods =
             [1, 59, 360, 5400, 86_399, 30 * 86_400, 15_780_096, 31_557_600, 400 * 86_400].map(period);
         let said = "1 second, 1 minute, 6 minutes, 90 minutes, 1 day, 30 days, 6 months, 1 year, 400 days";
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_have_their_plural_separators_and_unit() {
+    fn formats_plurals_separators_and_size_units() {
         assert_eq!([0, 1, 2].map(|disks| count(disks, "disk", "disks")), ["0 disks", "1 disk", "2 disks"]);
         assert_eq!([0, 999, 1000, 12_003_040].map(thousands), ["0", "999", "1,000", "12,003,040"]);
         assert_eq!([1023, 1536, 3 << 30].map(size), ["1023 B", "1.5 KiB", "3.0 GiB"]);

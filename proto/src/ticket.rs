@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_in_reserved_places_wants_the_ticket_of_its_identity() {
+    fn file_in_reserved_places_needs_its_identity_ticket() {
         let more = Some(pb::MoreAttributes { identity: 13, ..Default::default() });
         let contents = Some(pb::ReservedContents { more, ..Default::default() });
         let link = Op::LinkEden(pb::LinkEden { contents, ..Default::default() });
@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ticket_is_good_for_one_user_kind_and_subject() {
+    fn ticket_is_valid_for_one_user_kind_and_subject() {
         let ann = user(1, Role::Stranger, pb::UserRole::Reader);
         let block = tickets(&ann)[0];
         let accepted =

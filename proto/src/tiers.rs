@@ -3,7 +3,7 @@
 //! A span is on disks, in a bucket, or in both. In a bucket it is one block, its *object*. The object of a
 //! span on disks is [`pb::Blocks::copy`].
 
-use crate::limits::{CLASS_CLOUD, LEVEL_NEEDS};
+use crate::limits::{CLASS_CLOUD, LEVEL_0_4_0};
 use crate::pb::{self, Policies, Retention, Tiers};
 use crate::retention;
 
@@ -27,13 +27,13 @@ pub fn overlap(one: &str, other: &str) -> bool {
 /// downgraded to a version without fingerprints.
 pub fn birthmarks(map: &pb::ClusterMapReply) -> Vec<pb::StoreBirthmark> {
     let stores = map.stores.iter().filter(|store| store.kind() == pb::StoreKind::StoreShuckle);
-    let reported = stores.filter(|store| store.birthmark != 0 && map.level >= LEVEL_NEEDS);
+    let reported = stores.filter(|store| store.birthmark != 0 && map.level >= LEVEL_0_4_0);
     reported.map(|store| pb::StoreBirthmark { store: store.id, birthmark: store.birthmark }).collect()
 }
 
 /// The registry remembers this many of its last [leader epochs](pb::Reign).
 #[doc(hidden)]
-pub const REIGNS_MAX: usize = 32;
+pub const LEADER_EPOCHS_MAX: usize = 32;
 
 impl pb::Span {
     /// Returns whether the span is in a bucket, and not on disks.
@@ -156,7 +156,7 @@ mod tests {
     use crate::policy::inherit;
 
     #[test]
-    fn each_word_is_set_and_inherited_by_itself() {
+    fn each_setting_is_set_and_inherited_separately() {
         let mut above = Policies::default();
         let mut below = Policies::default();
         let none = Tiers::default();

@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_hybrid_clock_only_moves_forward() {
+    fn hybrid_clock_is_monotonic() {
         let mut clock = HybridClock::default();
         assert_eq!(clock.now(Time(100)), Time(100));
         assert_eq!(clock.now(Time(50)), Time(101));
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clients_clock_follows_the_servers() {
+    fn client_clock_follows_server_time() {
         let second = Duration::from_secs;
         let mut clock = ClientClock::default();
         assert_eq!((clock.heard(), clock.now(second(9))), (Time::ZERO, None));

@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn the_slowest_percent_decides() {
+    fn p99_reflects_slowest_one_percent() {
         let with_slow = |slow: u64| {
             let mut latencies = [0; LATENCY_BUCKETS];
             latencies[latency_bucket(Duration::from_millis(1))] = 1000 - slow;

@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_change_of_state_is_recorded() {
+    fn only_state_changes_are_recorded() {
         assert_eq!(after(&[(On, 1), (On, 2), (Suspend, 3), (Suspend, 4), (On, 5)]), Some(since(&[1, 3, 5])));
         assert_eq!(after(&[(Suspend, 1)]), Some(since(&[1, 1])));
         assert_eq!(after(&[(Unset, 1), (Unspecified, 2)]), None);
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn unsetting_can_be_taken_back_for_a_day() {
+    fn unset_can_be_undone_within_a_day() {
         assert_eq!(after(&[(On, 1), (Unset, 5), (Unset, 9)]).unwrap().ends(), Time(5 + DAY));
         assert_eq!(after(&[(On, 1), (Unset, 5), (On, 4 + DAY)]), Some(since(&[1])));
         assert_eq!(after(&[(On, 1), (Unset, 5), (On, 5 + DAY)]), Some(since(&[5 + DAY])));
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_has_the_inherited_versions_from_before_its_own_policy() {
+    fn directory_inherits_versions_that_predate_its_own_policy() {
         let cases: [(&[u64], &[u64], &[u64]); 5] = [
             (&[5], &[1, 7], &[1]),
             (&[5], &[1, 3], &[1, 3, 5]),

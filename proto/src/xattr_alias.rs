@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn only_notes_that_wait_outlast_a_write() {
+    fn only_waiting_notes_survive_a_write() {
         for (written_at, kept) in [(8, object("{}")), (7, Xattrs::new())] {
             let mut xattrs = object("7 {}");
             outdate(&mut xattrs, Time(written_at));
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn notes_hold_only_with_their_time() {
+    fn notes_are_valid_only_with_matching_mtime() {
         let stored: Xattrs = vec![(RECORD.into(), "{}".into()), ("user.md5".into(), "1 2".into())];
         let show = |(name, value): &(Bytes, Bytes)| {
             (name.clone(), shown_value(name, value, Some(Time(7_000_000_005))))

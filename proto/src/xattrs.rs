@@ -65,13 +65,13 @@ mod tests {
     }
 
     #[test]
-    fn they_are_sorted_and_each_name_is_there_once() {
+    fn attributes_are_sorted_and_deduplicated() {
         let given = [xattr("b", 1), xattr("a", 2), xattr("b", 3)];
         assert_eq!(of_new(&given), Ok(vec![xattr("a", 2), xattr("b", 3)]));
     }
 
     #[test]
-    fn names_and_bytes_have_limits() {
+    fn name_and_size_limits_are_enforced() {
         let long = "x".repeat(XATTR_NAME_BYTES_MAX);
         assert!(of_new(&[xattr(&long, 0)]).is_ok());
         for name in ["", "a\0b", &format!("{long}x")] {

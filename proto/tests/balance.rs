@@ -76,7 +76,7 @@ impl Cluster {
 }
 
 #[test]
-fn a_source_tree_is_on_one_shard() {
+fn source_tree_stays_on_one_shard() {
     let mut cluster = Cluster::new();
     let top = cluster.mkdir(None, false);
     for _ in 0..6000 {
@@ -86,7 +86,7 @@ fn a_source_tree_is_on_one_shard() {
 
 /// 27,000 directories a day: hours in days in months, and more below.
 #[test]
-fn a_tree_by_date() {
+fn date_partitioned_tree_is_balanced() {
     let mut cluster = Cluster::new();
     let top = cluster.mkdir(None, false);
     'full: loop {
@@ -111,7 +111,7 @@ fn a_tree_by_date() {
 /// The slowest case: nearly all directories are placed on other shards. Each shard still gets only a limited
 /// number.
 #[test]
-fn a_million_in_one_directory() {
+fn million_subdirectories_do_not_overload_one_shard() {
     let mut cluster = Cluster::new();
     let top = cluster.mkdir(None, false);
     for _ in 0..TOTAL_DIRECTORIES / 10 {
@@ -142,7 +142,7 @@ fn homes(spread: bool) -> (f64, u64) {
 
 #[test]
 #[ignore = "in the full suite"]
-fn a_thousand_users() {
+fn thousand_home_directories_are_balanced() {
     let (uneven, alone) = homes(true);
     assert!(uneven <= 1.1 && alone >= 95, "{uneven}, {alone} %");
     let (uneven, alone) = homes(false);
@@ -150,7 +150,7 @@ fn a_thousand_users() {
 }
 
 #[test]
-fn directories_of_clients_spread_if_their_parent_says_so() {
+fn subdirectories_spread_when_parent_enables_it() {
     for (spread, shards) in [(false, 1), (true, 16)] {
         let mut cluster = Cluster::new();
         let above = cluster.mkdir(None, false);
@@ -162,7 +162,7 @@ fn directories_of_clients_spread_if_their_parent_says_so() {
 }
 
 #[test]
-fn who_can_take_a_directory_gets_it_in_turn() {
+fn available_shards_are_chosen_round_robin() {
     let place = |group, alive| pb::GroupPlace { group, alive, ..Default::default() };
     let groups = vec![place(3, true), place(4, false), place(5, true), place(255, true), place(256, true)];
     let balance = Balance::from_map(&pb::ClusterMapReply { groups, ..Default::default() });

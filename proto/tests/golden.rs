@@ -20,7 +20,7 @@ fn header() -> pb::RequestHeader {
 }
 
 #[test]
-fn a_request_to_a_shard() {
+fn shard_request_encoding_is_stable() {
     let unlink =
         pb::Unlink { directory: 0x0020_0000_0000_0000, name: "f".into(), expected: 0, ..Default::default() };
     let op = pb::WriteOp { op: Some(pb::write_op::Op::Unlink(unlink)) };
@@ -37,7 +37,7 @@ fn a_request_to_a_shard() {
 }
 
 #[test]
-fn reserved_places() {
+fn reserved_layout_encoding_is_stable() {
     let layout =
         Some(pb::ReservedLayout { storage_class: 3, data: 1, parity: 2, fitting: None, is_small: false });
     assert_eq!(hex(&pb::StartEden { reserve: layout, ..Default::default() }), "f21506080310011802");
@@ -50,7 +50,7 @@ fn reserved_places() {
 }
 
 #[test]
-fn a_log_entry() {
+fn log_entry_encoding_is_stable() {
     let entry = pb::LogEntry { time: 1, session: 2, sequence: 3, command: vec![0xff].into() };
     assert_eq!(hex(&entry), LOG_ENTRY);
 }
@@ -68,7 +68,7 @@ fn begin(op: pb::begin_transaction::Op) -> pb::CrossdirCommand {
 }
 
 #[test]
-fn intents_of_the_coordinator() {
+fn coordinator_intent_encoding_is_stable() {
     let attributes = |mode| Some(pb::NewAttributes { mode, ..pb::NewAttributes::default() });
     let path = pb::MkdirPath {
         parent: 1,
@@ -89,7 +89,7 @@ fn intents_of_the_coordinator() {
 }
 
 #[test]
-fn steps_of_an_exchange_and_of_a_path() {
+fn exchange_and_mkdir_path_step_encoding_is_stable() {
     use pb::write_op::Op;
     let transaction = 1;
     let directory = 2;
@@ -136,7 +136,7 @@ fn steps_of_an_exchange_and_of_a_path() {
 }
 
 #[test]
-fn an_error() {
+fn error_encoding_is_stable() {
     let error = pb::Error { code: 20, message: "no".to_owned(), ..pb::Error::default() };
     assert_eq!(hex(&error), "08141202".to_owned() + "6e6f");
 }

@@ -76,7 +76,7 @@ fn of_service(service: &ServiceDescriptorProto) -> Vec<String> {
 }
 
 #[test]
-fn nothing_on_the_wire_or_in_storage_was_changed() {
+fn released_wire_and_storage_formats_are_unchanged() {
     if let Ok(release) = std::env::var("EGGS_COMPAT_RECORD") {
         record(&release);
     }

@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_refused_was_not_changed() {
+    fn refused_operations_are_not_logged_as_changes() {
         let purge = |name: &'static str| {
             write_op::Op::Purge(pb::Purge { directory: 1, name: name.into(), ..Default::default() })
         };
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_names_what_it_is_about() {
+    fn refusal_is_logged_with_its_object() {
         let refused = |ops: Vec<write_op::Op>| {
             let ops = ops.into_iter().map(|op| pb::WriteOp { op: Some(op) }).collect();
             let answer = Answer::Error(ShardError::Unauthorized.bare());

@@ -10,7 +10,7 @@ use eggs_daemon::registry::Registry;
 use eggs_daemon::{Secret, audit};
 use eggs_machine::Table;
 use eggs_proto::access::{Caller, Role};
-use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::limits::LEVEL_0_4_0;
 use eggs_proto::pb::shard_reply::Result as Answer;
 use eggs_proto::pb::shard_request::Op;
 use eggs_proto::{
@@ -373,7 +373,7 @@ impl ShardHandler {
         let registry = self.registry.get().ok_or(ShardError::Busy)?;
         // This store may not have a map yet.
         let level = self.cluster.borrow().level.max(registry.level());
-        Ok((level >= LEVEL_NEEDS).then_some(registry))
+        Ok((level >= LEVEL_0_4_0).then_some(registry))
     }
 
     /// Recalls the write delegation on a directory. If the recall fails, the next refused request retries it.

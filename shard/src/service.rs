@@ -10,7 +10,7 @@ use eggs_consensus::{ConsensusError, GroupId};
 use eggs_daemon::registry::{MapWatch, Registry};
 use eggs_daemon::{BoxFuture, CancellationToken};
 use eggs_machine::Table;
-use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::limits::LEVEL_0_4_0;
 use eggs_proto::{InodeId, Message, SessionId, ShardId, Time, pb};
 use eggs_replica::{Config, Reported, StartError, Store, StoreService};
 use eggs_shard_core::{Cluster, ShardMachine, shapes};
@@ -207,7 +207,7 @@ impl Service {
         loop {
             let _ = tokio::time::timeout(EXPIRY_INTERVAL, clusters.changed()).await;
             let cluster = Arc::clone(&clusters.borrow_and_update());
-            if cluster.level < LEVEL_NEEDS || cluster.has_quotas {
+            if cluster.level < LEVEL_0_4_0 || cluster.has_quotas {
                 continue;
             }
             let totals = self.handler.shell.consensus.local(|views, _| {

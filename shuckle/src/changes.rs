@@ -249,7 +249,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn jobs_are_changes() {
+    fn jobs_are_described_for_the_audit_log() {
         let kind = pb::JanitorTaskKind::JanitorTaskRestripe.into();
         let job = pb::PutJob { kind, path: "/d".to_owned(), ..Default::default() };
         assert_eq!(object(&Op::PutJob(job.clone())).unwrap(), "restripe of /d");

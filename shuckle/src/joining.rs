@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn peers_are_the_others_once_each() {
+    fn peer_list_excludes_self_and_duplicates() {
         let listed = ["a:1", "b:1", "b:1", "c:1"].map(str::to_owned);
         let peers = FoundingPeers::new(&listed, "a:1");
         assert!(peers.first && peers.addresses().eq(["b:1", "c:1"]));

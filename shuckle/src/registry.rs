@@ -220,7 +220,7 @@ impl Registry {
             if passed_on {
                 health.passed_on(&op, self.inner.stopwatch.now());
             } else {
-                health.came_directly(&op);
+                health.arrived_directly(&op);
             }
         }
         if let Op::RegisterJanitor(pb::RegisterJanitor { backups: Some(report), .. }) = &mut op {
@@ -643,7 +643,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_audit_log_says_what_a_stranger_has_shown() {
+    fn audit_log_describes_the_presented_credential() {
         let name = "x".repeat(2 * USER_NAME_BYTES_MAX);
         let (operation, object) = shown(&Op::GetPass(pb::GetPass { name, ..Default::default() })).unwrap();
         assert_eq!(

@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn what_breaks_callers_is_refused() {
+    fn breaking_changes_are_rejected() {
         let promised = listing(RELEASED);
         for (from, to, line) in [
             ("/*metadata*/", "pub links: u32", "library::Metadata: has only size"),
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn what_breaks_callers_unseen_by_semver_checks_is_listed() {
+    fn listing_covers_breaking_changes_that_semver_checks_misses() {
         let written = listed(RELEASED).beyond_semver_checks;
         let (unnamed, named): (Vec<&str>, Vec<&str>) =
             written.lines().partition(|line| line.contains("::?::"));
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rest_may_grow_and_move() {
+    fn compatible_additions_and_moves_are_accepted() {
         let changes = [
             ("/*space*/", "pub used: u64"),
             ("/*role*/", "Writer"),

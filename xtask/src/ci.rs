@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_warning_of_a_library_and_of_its_tests_is_reported_once() {
+    fn warning_in_library_and_its_tests_is_reported_once() {
         let warning = r#"{"reason":"compiler-message","message":{"level":"warning","rendered":"unused"}}"#;
         let artifact = r#"{"reason":"compiler-artifact","fresh":true}"#;
         assert_eq!(diagnostics(artifact), BTreeSet::new());

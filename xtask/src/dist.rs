@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn the_image_is_that_of_the_dockerfile_and_the_chart_has_no_links() {
+    fn image_matches_dockerfile_and_chart_has_no_symlinks() {
         let folder = tempfile::tempdir().unwrap();
         make_in(folder.path());
         let out = folder.path().join("out");

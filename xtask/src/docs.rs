@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn no_crate_is_forgotten() {
+    fn every_crate_with_invariants_is_listed() {
         assert_eq!(unlisted(&root()).unwrap(), Vec::<String>::new());
     }
 }

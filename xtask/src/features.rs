@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn other_features_are_found() {
+    fn feature_mismatches_are_found() {
         let of = |sets: &[&str]| {
             Features::from([("library v1".to_owned(), sets.iter().map(|&set| set.to_owned()).collect())])
         };

@@ -175,12 +175,12 @@ mod tests {
     }
 
     #[test]
-    fn this_checkout_keeps_the_rule() {
+    fn workspace_follows_layering_rule() {
         check().unwrap();
     }
 
     #[test]
-    fn what_breaks_the_rule_is_found() {
+    fn layering_violations_are_found() {
         let none =
             wrong(&[package("eggs-machine", &[("eggs-proto", false), ("sled", true), ("bytes", false)])]);
         assert!(none.is_empty(), "{none:?}");

@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn circles_are_found_however_they_are_written() {
+    fn cycles_are_found_in_every_import_syntax() {
         let with = |text| {
             wrong(&[("", "pub use a::{One, Two};"), ("a", "use crate::b::B;"), ("b", ""), ("b::inner", text)])
         };
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_may_import_only_its_own_parts() {
+    fn a_command_may_not_import_another_command() {
         let files = [("commands::ls", "use super::cp::f;"), ("commands::cp::part", "use super::g;")];
         assert_eq!(wrong(&files), ["the command ls imports the command cp"]);
     }

@@ -93,14 +93,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_checkout_has_what_the_package_lists() {
+    fn all_packaged_files_exist_in_this_checkout() {
         check().unwrap();
     }
 
     /// Checks only the user documentation, because the pages in `docs/internals` also link to the source
     /// code.
     #[test]
-    fn the_package_has_the_pages_that_its_pages_link_to() {
+    fn packaged_docs_link_only_to_packaged_pages() {
         let root = crate::steps::root().canonicalize().unwrap();
         let manifest = std::fs::read_to_string(root.join("client/eggsctl/Cargo.toml")).unwrap();
         let is_packaged = |file: &Path| {
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_is_found() {
+    fn missing_assets_are_reported() {
         let workspace = r#"{"packages": [{
             "name": "eggsctl",
             "manifest_path": "/nowhere/Cargo.toml",

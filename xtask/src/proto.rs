@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn the_code_of_the_messages_is_what_their_files_give() {
+    fn generated_code_matches_the_proto_files() {
         let path = root().join(CODE);
         let now = compiled();
         if std::env::var_os(WRITE).is_some() {

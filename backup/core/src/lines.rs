@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use eggs_proto::limits::LEVEL_DRIVES;
-use eggs_proto::tiers::REIGNS_MAX;
+use eggs_proto::limits::LEVEL_0_5_0;
+use eggs_proto::tiers::LEADER_EPOCHS_MAX;
 use eggs_proto::{BlockServiceId, ClusterId, GroupId, Time, backups, pb};
 use eggs_rules::doubt::DestructiveWork;
 
@@ -31,7 +31,7 @@ impl BackupReview {
         let known = map.backup_settings.as_ref().map_or(Time::ZERO, pb::BackupSettings::known_until);
         // If the registry cannot record a diverged backup yet, treat every backup as known. Otherwise all
         // backups would stop until the upgrade is finished.
-        let can_note = map.level >= LEVEL_DRIVES || backups::awaits_review(map);
+        let can_note = map.level >= LEVEL_0_5_0 || backups::awaits_review(map);
         BackupReview {
             known_until: if can_note { known } else { Time::MAX },
             kept_until: DestructiveWork::Thinning.waits(map).then_some(known),
@@ -87,7 +87,8 @@ async fn knows_leader_epoch_of(
 ) -> Result<bool, BackupError> {
     let op = pb::ReadRegistry { known_digest: manifest.registry_digest.clone(), ..Default::default() };
     let reigns = source.read_registry(op).await.map_err(BackupError::Source)?.reigns;
-    let is_forgotten = reigns.len() >= REIGNS_MAX && reigns.iter().all(|&reign| manifest.reign < reign);
+    let is_forgotten =
+        reigns.len() >= LEADER_EPOCHS_MAX && reigns.iter().all(|&reign| manifest.reign < reign);
     Ok(manifest.reign == 0 || is_forgotten || reigns.contains(&manifest.reign))
 }
 

@@ -16,7 +16,6 @@ use eggs_proto::StoreId;
 pub(crate) use self::idle::IdleState;
 use crate::any_machine::AnyEffect;
 use crate::clock::Uptime;
-use crate::crew::{self, PARALLEL_OPS_MIN};
 use crate::error::ConsensusError;
 use crate::event::Event;
 use crate::inbox::{InboxNotices, PeerMail};
@@ -26,6 +25,7 @@ use crate::open::{FileReplicas, OpenedReplicas, finish_start};
 use crate::reads::ReplicaRead;
 use crate::shared::SharedStoreState;
 use crate::space::StoreSpace;
+use crate::thread_pool::{self, PARALLEL_OPS_MIN};
 use crate::transport::PeerOutbox;
 use crate::workers::{self, APPLY};
 
@@ -586,9 +586,9 @@ impl EventLoop {
 fn enable_worker_threads(replicas: &mut FileReplicas) {
     replicas.use_jobs(SHORT_RUN_BYTES);
     replicas.use_thread_pool(ApplyPool {
-        threads: crew::threads() as u64,
+        threads: thread_pool::threads() as u64,
         entries_min: PARALLEL_OPS_MIN,
-        run: |jobs| crew::map_parallel(jobs, ApplyJob::run),
+        run: |jobs| thread_pool::map_parallel(jobs, ApplyJob::run),
     });
 }
 

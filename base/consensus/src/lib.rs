@@ -65,7 +65,6 @@
 mod any_machine;
 mod cause;
 mod clock;
-mod crew;
 mod directories;
 mod error;
 mod event;
@@ -88,6 +87,7 @@ mod snapshot_files;
 mod space;
 mod state_files;
 mod survivors;
+mod thread_pool;
 mod transport;
 mod views;
 mod workers;

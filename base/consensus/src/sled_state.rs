@@ -42,8 +42,8 @@ use self::stored::StoredGroup;
 pub(crate) use self::view::GroupView;
 use self::write::GroupWritePlan;
 use crate::cause::is_refusal;
-use crate::crew;
 use crate::space::StoreSpace;
+use crate::thread_pool;
 use crate::workers::{self, MAINTENANCE, Wake};
 
 /// Number of sled databases. With several, damage to one database affects only its own groups, and the first
@@ -427,7 +427,7 @@ impl StateStore for SledState {
         let Some((&first, &last)) = waiting.keys().min().zip(waiting.keys().max()) else { return Ok(()) };
         let groups = self.groups.range_mut(first..=last);
         let parts = groups.filter_map(|(&id, group)| Some((id, group, waiting.remove(&id)?))).collect();
-        let changed = crew::map(parts, rows / ROWS_PER_OPERATION, |(id, group, commits)| {
+        let changed = thread_pool::map(parts, rows / ROWS_PER_OPERATION, |(id, group, commits)| {
             let bytes_before = group.bytes();
             commits.into_iter().for_each(|commit| group.commit(commit));
             (id, bytes_before)

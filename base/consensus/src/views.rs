@@ -77,7 +77,7 @@ pub struct KeptView {
 
 impl fmt::Debug for KeptView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Kept").field("group", &self.group).finish_non_exhaustive()
+        f.debug_struct("KeptView").field("group", &self.group).finish_non_exhaustive()
     }
 }
 

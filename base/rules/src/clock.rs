@@ -272,12 +272,12 @@ mod tests {
 
     #[test]
     fn clock_jump_is_ignored_until_corrected() {
-        for leap in [400 * DAY, DAY, 120, -120, -400 * DAY] {
+        for jump in [400 * DAY, DAY, 120, -120, -400 * DAY] {
             let mut clock = restarted(0);
-            assert_eq!(clock.read(at(10, 10 + leap)).now(), instant(10), "{leap}");
-            assert_eq!(clock.read(at(9000, 9000 + leap)).now(), instant(9000));
-            assert_eq!(clock.report().leap_ns, leap * 1_000_000_000);
-            assert!(!clock.observe(instant(9000 + leap.abs())));
+            assert_eq!(clock.read(at(10, 10 + jump)).now(), instant(10), "{jump}");
+            assert_eq!(clock.read(at(9000, 9000 + jump)).now(), instant(9000));
+            assert_eq!(clock.report().leap_ns, jump * 1_000_000_000);
+            assert!(!clock.observe(instant(9000 + jump.abs())));
             assert_eq!(clock.read(at(9010, 9011)).now(), instant(9011));
             assert_eq!(clock.report().leap_ns, 0);
         }

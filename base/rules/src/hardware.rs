@@ -2,12 +2,12 @@
 //! (ADR 0084).
 //!
 //! A *disk* is a directory with blocks, and a *drive* is a set of disks that fail together. A span is
-//! *fitted* if no policy sets its layout, in which case `fit` chooses the layout. `lanes` computes the usable
+//! *fitted* if no policy sets its layout, in which case `fit` chooses the layout. `capacity` computes the usable
 //! capacity, and `refit` decides when a stored span should be re-encoded. `target` defines how the stored
 //! redundancy target changes when admins add and remove drives (ADR 0090).
 
+mod capacity;
 mod fit;
-mod lanes;
 mod refit;
 mod target;
 
@@ -16,8 +16,8 @@ use std::collections::BTreeMap;
 use eggs_proto::limits::{CLASS_CLOUD, CLASS_FLASH, CLASS_HDD, DISK_RESERVE_SHARE};
 use eggs_proto::{flags, pb};
 
+pub use self::capacity::{RequiredPlacements, Storable};
 pub use self::fit::{FitRequest, Fitted, LayoutShortage};
-pub use self::lanes::{RequiredPlacements, Storable};
 
 /// Maximum number of drive losses that an admin can ask spans to survive. At this value, stripes have the
 /// maximum number of data blocks for a span.

@@ -13,14 +13,14 @@
 //! - **WI-4** A client that sends many requests and does not read the replies is disconnected before the
 //!   replies fill the memory (`client_that_never_reads_responses_is_disconnected`).
 //! - **WI-8** Every operation has one line in the tables of `eggs_proto` that define who may request it.
-//!   Servers and clients read the same tables (`each_role_may_do_what_the_table_says`).
+//!   Servers and clients read the same tables (`role_permissions_match_the_table`).
 //! - **WI-9** An operation is authorized before it is logged, or by grants that are logged with it. No
 //!   replica consults a pass or its list of users
-//!   (`a_closed_cluster_asks_for_a_role_and_an_open_one_for_the_secret`).
+//!   (`closed_cluster_requires_role_and_open_cluster_requires_secret`).
 //! - **WI-10** No credential expires because of a wrong clock or an unreachable registry
-//!   (`no_clock_makes_a_certificate_invalid`, `programs_go_on_while_the_registry_is_away`).
+//!   (`no_clock_makes_a_certificate_invalid`, `clients_keep_working_while_registry_is_offline`).
 //! - **WI-11** A closed cluster sends no secret or pass unencrypted, and no message reopens it
-//!   (`only_invited_hosts_get_in_and_only_encrypted`, `copied_secret_records_that_the_cluster_is_closed`).
+//!   (`closed_cluster_admits_only_invited_hosts_over_tls`, `copied_secret_records_that_the_cluster_is_closed`).
 //! - **WI-12** A cluster that has not been closed answers 0.1.0 programs as 0.1.0 did
 //!   (`remote_plain_text_is_allowed_until_cluster_is_closed`, `hosts_are_upgraded_one_by_one_under_load`).
 //! - **WI-13** A caller that presents a pass has the role in that pass, or no role if the pass is invalid,
@@ -31,13 +31,13 @@
 //!   behaves like 0.1.0. A process does that only while it does not know that its cluster is closed or
 //!   upgraded. It records those facts next to the secret, and a store also records them in `FORMAT`. If the
 //!   port is at any address of the process's own host, it must also belong to the process's own user, root,
-//!   or the owner of the secret file (`a_program_on_the_port_of_a_service_learns_nothing`,
+//!   or the owner of the secret file (`impostor_on_a_service_port_receives_no_credentials`,
 //!   `plain_text_ends_when_the_cluster_is_closed_or_upgraded`,
-//!   `a_process_knows_from_its_start_that_the_cluster_was_upgraded`,
+//!   `process_knows_at_startup_that_cluster_was_upgraded`,
 //!   `another_users_port_gets_no_secret_with_0_1_0`).
 //! - **WI-15** A request that a replica forwards reaches the leader with its caller's role, never with the
 //!   daemon's role, even if the leader runs an earlier version
-//!   (`a_request_that_is_passed_on_has_the_role_of_its_caller`).
+//!   (`forwarded_request_keeps_the_callers_role`).
 //!
 //! Items added to this crate after 0.3.0 are internal, unless `client/api.txt` lists them.
 

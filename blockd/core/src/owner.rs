@@ -9,7 +9,7 @@
 
 use std::collections::BTreeSet;
 
-use eggs_proto::{pb, reigns, tiers};
+use eggs_proto::{leader_epochs, pb, tiers};
 
 const HEADER: &str = "EggsFS owner 1";
 /// Maximum number of fingerprints in the object `owner`. The fingerprints of the earliest hosts are dropped.
@@ -40,8 +40,8 @@ pub fn decide(owner: Option<&str>, ours: &BTreeSet<u64>, reigns: &[pb::Reign]) -
         return Ownership::Foreign;
     }
     let noted =
-        owner.unwrap_or_default().lines().find_map(|line| reigns::parse(line.strip_prefix("reign ")?));
-    if noted.is_some_and(|noted| !reigns::is_known(noted, reigns)) {
+        owner.unwrap_or_default().lines().find_map(|line| leader_epochs::parse(line.strip_prefix("reign ")?));
+    if noted.is_some_and(|noted| !leader_epochs::is_known(noted, reigns)) {
         return Ownership::Foreign;
     }
     if ours.iter().all(|mark| listed.contains(mark)) && noted.as_ref() == reigns.last() {
@@ -49,7 +49,7 @@ pub fn decide(owner: Option<&str>, ours: &BTreeSet<u64>, reigns: &[pb::Reign]) -
     }
     let marks = ours.iter().chain(listed.iter().filter(|mark| !ours.contains(mark)));
     let mut lines = marks.take(MARKS_MAX).map(|mark| format!("registry {mark:016x}\n")).collect::<Vec<_>>();
-    lines.extend(reigns.last().map(|reign| format!("reign {}\n", reigns::text(*reign))));
+    lines.extend(reigns.last().map(|reign| format!("reign {}\n", leader_epochs::text(*reign))));
     Ownership::Claim(format!("{HEADER}\n{}", lines.concat()))
 }
 

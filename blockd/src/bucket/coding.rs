@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn only_sizes_of_objects_give_sizes_of_contents() {
+    fn contents_size_accepts_only_valid_object_sizes() {
         let coding = coding(1);
         let sizes = (0..=2 * STORED_CHUNK_BYTES + 29).filter_map(|stored| coding.contents_size(stored));
         assert!(sizes.eq(0..=2 * CHUNK_BYTES + 1));
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn no_identity_makes_an_encrypted_prefix_plain() {
+    fn replaced_identity_cannot_downgrade_an_encrypted_prefix() {
         let key = key();
         let new = |key: Option<&BucketKey>| new_identity(ClusterId([1; 16]), "s3://b/p", key);
         assert!(Coding::of(&new(Some(&key)), Some(&key)).unwrap().is_encrypted());

@@ -15,7 +15,7 @@ use eggs_cloud::OldVersions;
 use eggs_daemon::Secret;
 use eggs_daemon::registry::Registry;
 use eggs_proto::backups::is_read_only;
-use eggs_proto::limits::{CLASS_CLOUD, HEARTBEAT_INTERVAL, LEVEL_NEEDS, LEVEL_TIERS};
+use eggs_proto::limits::{CLASS_CLOUD, HEARTBEAT_INTERVAL, LEVEL_0_4_0, LEVEL_TIERS};
 use eggs_proto::{BlockServiceId, Time, flags, mac, pb};
 use tokio::time::sleep;
 
@@ -73,7 +73,7 @@ impl BucketBlockService {
         let map = loop {
             match registry.map(true).await {
                 Ok(map)
-                    if (LEVEL_TIERS..LEVEL_NEEDS).contains(&map.level) || !birthmarks(&map).is_empty() =>
+                    if (LEVEL_TIERS..LEVEL_0_4_0).contains(&map.level) || !birthmarks(&map).is_empty() =>
                 {
                     break map;
                 }

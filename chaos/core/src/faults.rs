@@ -260,7 +260,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pattern_covers_paths_names_and_what_is_below() {
+    fn pattern_matches_paths_names_and_descendants() {
         for (glob, path, covers) in [
             ("*", "", true),
             ("*.lock", "a/b.lock", true),
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_are_read() {
+    fn faults_are_parsed() {
         let fault: Fault = "*:a:b:enospc:3:after".parse().unwrap();
         assert_eq!((fault.errno, fault.when, fault.after), ("ENOSPC", FaultTrigger::Nth(3), true));
         let matches = |op, path| fault.matches(op, &[Path::new(path)]);
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_that_make_no_sense_are_refused_with_the_reason() {
+    fn invalid_faults_are_refused_with_a_reason() {
         for (text, reason) in [
             ("", "OP:GLOB"),
             ("read:*:EIO", "OP:GLOB"),

@@ -223,7 +223,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_and_chances_are_read_or_refused() {
+    fn times_and_chances_are_parsed_or_refused() {
         for (text, us) in
             [("0", 0), ("800", 800_000), ("0.5ms", 500), ("1.5s", 1_500_000), ("2min", 120_000_000)]
         {
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_win_over_their_preset_which_resets_the_rest() {
+    fn preset_resets_knobs_and_explicit_settings_override_it() {
         let second = Some(Duration::from_secs(1));
         let slow = Knobs::of(Preset::Classic, 7).with(&Settings { latency: second, ..Settings::default() });
         assert_eq!((Some(slow.latency), slow.write_delay.as_millis()), (second, 800));

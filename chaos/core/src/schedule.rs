@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_take_turns_and_random_names_stand_for_recorded_ones() {
+    fn requests_replay_in_order_and_random_names_match_recorded_ones() {
         let mut schedule = Schedule::default();
         for (seconds, asked) in [(1, lookup("a", "tmp123")), (4, lookup("b", "f"))] {
             schedule.push(asked, Duration::from_secs(seconds));

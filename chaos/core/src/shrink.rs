@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn exactly_the_needed_causes_are_left_after_few_runs() {
+    fn shrinking_finds_exactly_the_needed_causes_in_few_runs() {
         for (needed, runs_max) in [(&[][..], 1), (&[0], 21), (&[999], 21), (&[3, 500, 501], 60)] {
             let needed: BTreeSet<Cause> = needed.iter().copied().map(Cause).collect();
             let mut runs = 0;

@@ -321,14 +321,14 @@ fn the_checker_finds_planted_bugs() {
 }
 
 #[test]
-fn a_seed_gives_the_same_answers_whatever_the_names_are() {
+fn same_seed_gives_same_answers_regardless_of_names() {
     for seed in 0..20 {
         assert_eq!(play(seed, None, "f").unwrap(), play(seed, None, "tmp8x3k").unwrap(), "seed {seed}");
     }
 }
 
 #[test]
-fn changes_that_do_not_fit_are_visible_early_and_that_is_said() {
+fn changes_over_the_memory_limit_become_visible_early_with_a_remark() {
     let mut world = World::new(SMALL_MEMORY, None);
     let [a, b] = ["a", "b"].map(|name| world.join(name, Knobs::of(Preset::Classic, 0)).unwrap());
     let call = |client, op, file| Call { client, op, file: FileId(file), paths: &[], now: Duration::ZERO };

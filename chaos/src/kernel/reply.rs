@@ -51,7 +51,7 @@ impl ChaosReply {
                 reply.created(never, &attr(file, &found), Generation(0), FileHandle(handle), direct);
             }
             (ChaosReply::Open(reply), KernelReply::Opened(handle)) => {
-                reply.opened(FileHandle(handle), direct)
+                reply.opened(FileHandle(handle), direct);
             }
             (ChaosReply::OpenDirectory(reply), KernelReply::Opened(handle)) => {
                 reply.opened(FileHandle(handle), FopenFlags::empty());

@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quicker_host_gets_more_at_once() {
+    fn faster_host_gets_more_concurrent_fetches() {
         for (millis, running) in [(1000, 2..4), (20, 16..21)] {
             let mut queue = FetchQueue::default();
             let tickets = [(); 200].map(|()| queue.add(DISK, FETCH, ()));
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn parity_is_read_only_in_place_of_a_long_wait() {
+    fn parity_is_read_only_to_avoid_a_long_queue() {
         for (hosts, queued, expected) in [
             ([0, 1, 2, 3, 4, 5], [0, 1, 1, 0, 0, 0], [4, 5]),
             ([0, 1, 2, 3, 4, 5], [0, 2, 0, 0, 3, 0], [1, 4]),

@@ -138,7 +138,7 @@ impl Client {
     #[doc(hidden)]
     pub async fn note_unless_recorded(&self, operation: &str, object: &str) {
         let is_recorded =
-            self.shared.map().has_level_needs && self.is_closed() && self.shared.options.secret.is_none();
+            self.shared.map().has_level_0_4_0 && self.is_closed() && self.shared.options.secret.is_none();
         if !is_recorded {
             let _ = self.note_in_audit_log(operation, object).await;
         }

@@ -1,6 +1,6 @@
 //! User groups, which receive grants under the name `group:NAME`.
 
-use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::limits::LEVEL_0_4_0;
 use eggs_proto::pb;
 
 use crate::Client;
@@ -20,7 +20,7 @@ pub struct UserGroup {
 impl Client {
     /// Returns all groups, sorted by name. Like all group methods, requires a cluster admin.
     pub async fn user_groups(&self) -> Result<Vec<UserGroup>> {
-        if !self.shared.map().has_level_needs && self.cluster_map().await?.level < LEVEL_NEEDS {
+        if !self.shared.map().has_level_0_4_0 && self.cluster_map().await?.level < LEVEL_0_4_0 {
             return Ok(Vec::new());
         }
         let groups = self.shared.ask_registry(pb::ListUserGroups {}).await?.groups;

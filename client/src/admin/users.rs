@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::limits::LEVEL_0_4_0;
 use eggs_proto::names::user_name;
 use eggs_proto::pb::registry_request;
 use eggs_proto::{InodeId, Time, address, pb};
@@ -215,7 +215,7 @@ impl Client {
     /// Fails unless all hosts are upgraded, because hosts running 0.3.0 would ignore or not recognize the
     /// feature that `what` names.
     pub(super) async fn check_upgraded(&self, what: &str) -> Result<()> {
-        if self.shared.map().has_level_needs || self.cluster_map().await?.level >= LEVEL_NEEDS {
+        if self.shared.map().has_level_0_4_0 || self.cluster_map().await?.level >= LEVEL_0_4_0 {
             return Ok(());
         }
         let why = format!("{what} are not possible until all hosts are upgraded");

@@ -107,9 +107,9 @@ impl ClientShared {
         &self,
         write: impl FnOnce(Ids) -> F,
     ) -> Result<T> {
-        let lane = self.session_slots.lock().take(entropy);
-        let answer = write((lane.session, lane.sequence)).await?;
-        self.session_slots.lock().answered(lane);
+        let slot = self.session_slots.lock().take(entropy);
+        let answer = write((slot.session, slot.sequence)).await?;
+        self.session_slots.lock().answered(slot);
         Ok(answer)
     }
 

@@ -303,7 +303,7 @@ impl ClientShared {
             return Ok(None);
         };
         let _changing = self.changing([op]);
-        let covers_files = self.cached_map().has_level_needs;
+        let covers_files = self.cached_map().has_level_0_4_0;
         let change = |holds: &mut Holds| {
             holds.set_covers_files(covers_files);
             let now = Now { steady: boot_time(), time: self.now() };

@@ -211,7 +211,7 @@ impl ClientShared {
         Box::pin(async move {
             let _sending = shard.sending.lock().await;
             shard.state.lock().is_releasing = false;
-            if shard.state.lock().files.is_empty() || !self.map().has_level_needs {
+            if shard.state.lock().files.is_empty() || !self.map().has_level_0_4_0 {
                 return;
             }
             let due = shard.state.lock().files.take_due(self.elapsed());

@@ -8,7 +8,7 @@ use std::time::Instant;
 use eggs_client_core::slow_hosts::WritableHosts;
 use eggs_client_core::width::Width;
 use eggs_proto::limits::{
-    BLOCK_SERVICES_MAX, CLASS_CLOUD, CLASS_HDD, LEVEL, LEVEL_DRIVES, LEVEL_NEEDS, LEVEL_PAST,
+    BLOCK_SERVICES_MAX, CLASS_CLOUD, CLASS_HDD, LEVEL, LEVEL_0_4_0, LEVEL_0_5_0, LEVEL_PAST,
     LEVEL_PLACEHOLDERS,
 };
 use eggs_proto::{BlockServiceId, flags, pb};
@@ -34,10 +34,10 @@ pub(crate) struct Map {
     pub has_level_past: bool,
     /// Whether the cluster has switched to [`LEVEL_PLACEHOLDERS`].
     pub has_level_placeholders: bool,
-    /// Whether the cluster has switched to [`LEVEL_NEEDS`].
-    pub has_level_needs: bool,
-    /// Whether the cluster has switched to [`LEVEL_DRIVES`].
-    pub has_level_drives: bool,
+    /// Whether the cluster has switched to [`LEVEL_0_4_0`].
+    pub has_level_0_4_0: bool,
+    /// Whether the cluster has switched to [`LEVEL_0_5_0`].
+    pub has_level_0_5_0: bool,
     /// Whether the cluster has switched to this program's level. Single shards may still be below it for a
     /// while.
     pub is_upgraded: bool,
@@ -105,8 +105,8 @@ impl Map {
             calendar: reply.calendar.clone().unwrap_or_default(),
             has_level_past,
             has_level_placeholders,
-            has_level_needs: reply.level >= LEVEL_NEEDS,
-            has_level_drives: reply.level >= LEVEL_DRIVES,
+            has_level_0_4_0: reply.level >= LEVEL_0_4_0,
+            has_level_0_5_0: reply.level >= LEVEL_0_5_0,
             is_upgraded: reply.level >= LEVEL,
             is_closed: reply.access.as_ref().is_some_and(|access| access.closed),
             has_bucket,

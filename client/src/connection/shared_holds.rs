@@ -140,7 +140,7 @@ impl ClientShared {
         op: shard_request::Op,
         deadline: Deadline,
     ) -> BoxFuture<'_, Result<Result<shard_reply::Result, pb::Error>>> {
-        let Some(sharing) = self.sharing().filter(|_| covers(&op) && self.cached_map().has_level_needs)
+        let Some(sharing) = self.sharing().filter(|_| covers(&op) && self.cached_map().has_level_0_4_0)
         else {
             return self.shard_call(shard, op, READ, deadline);
         };

@@ -88,7 +88,7 @@ impl Client {
             };
             let walked = self.walk(start, path, want, what).await?;
             let reader = FileReader::new(self, walked.inode, walked.opened(), what, Arc::default())?;
-            if !at.is_unset() && !self.shared.map().has_level_needs {
+            if !at.is_unset() && !self.shared.map().has_level_0_4_0 {
                 // A historical version may be collected at any moment, so hold it immediately. From level 4
                 // on, a file that stays open is reported as in use instead.
                 *reader.open.held.lock() = None;

@@ -28,7 +28,7 @@ impl ClientShared {
         directory: InodeId,
     ) -> Option<Reservation> {
         let map = self.map();
-        if !map.has_level_needs {
+        if !map.has_level_0_4_0 {
             return None;
         }
         let takes = |disk| {

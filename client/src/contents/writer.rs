@@ -517,7 +517,7 @@ impl Internal<'_> {
     /// Makes the writer publish its file atomically with this version state. Returns false if the cluster
     /// does not support that yet.
     pub fn set_new_version(self, writer: &mut FileWriter, new: pb::NewVersion) -> bool {
-        writer.eden.new_version = self.0.shared.map().has_level_drives.then_some(new);
+        writer.eden.new_version = self.0.shared.map().has_level_0_5_0.then_some(new);
         writer.eden.new_version.is_some()
     }
 }

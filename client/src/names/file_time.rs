@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_go_there_and_back() {
+    fn file_times_round_trip() {
         let epoch = SystemTime::UNIX_EPOCH;
         let long = Duration::new(1_700_000_000, 123_456_789);
         for time in
@@ -49,7 +49,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_far_away_becomes_the_nearest() {
+    fn out_of_range_times_are_clamped() {
         let years = |years: u64| Duration::from_secs(years * 365 * 24 * 3600);
         let far = [SystemTime::UNIX_EPOCH - years(1000), SystemTime::UNIX_EPOCH + years(1000)].map(file_time);
         assert_eq!(far.map(|time| time.0.cast_signed()), [i64::MIN, i64::MAX]);

@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_just_before_a_name_is_before_it() {
+    fn just_before_returns_a_smaller_valid_name() {
         for name in [&b"a"[..], b"file0001", b"\x01", b"\x02", b"x0", b"0", &[b'z'; 255]] {
             let before = just_before(name);
             assert!(&before[..] < name && before.len() <= NAME_BYTES_MAX, "{name:?}");

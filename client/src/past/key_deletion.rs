@@ -305,7 +305,7 @@ impl Client {
                 is_dropped |= op.dropped == Some(plan.version.to_wire());
             }
             let Some(op) = &plan.undelete else { return Ok(()) };
-            if let Some(left) = left.filter(|_| self.shared.map().has_level_drives) {
+            if let Some(left) = left.filter(|_| self.shared.map().has_level_0_5_0) {
                 return Box::pin(self.stand_in(left, InodeId(op.new_directory), &op.new_name)).await;
             }
             let death = Death {

@@ -77,7 +77,7 @@ impl<'a> Internal<'a> {
         Box::pin(async move {
             let client = self.0;
             if Upkeep::new(client).pins().await?.objects_locked_until == 0
-                || !client.shared.map().has_level_drives
+                || !client.shared.map().has_level_0_5_0
             {
                 return Ok(());
             }

@@ -124,7 +124,7 @@ impl Client {
             let (mut outcomes, mut removal) = self.check_needs(deaths, links, top, began, until).await;
             on_lock.apply_to(&mut outcomes);
             // Earlier feature levels have no locks, and their replicas would store different commands.
-            if on_lock == OnLock::Break && self.shared.map().has_level_needs {
+            if on_lock == OnLock::Break && self.shared.map().has_level_0_4_0 {
                 removal.get_or_insert_default().breaks_locks = true;
             }
             let unneeded =
@@ -215,7 +215,7 @@ impl Client {
         let entries: Vec<pb::DeadEntry> = deaths.iter().map(Death::to_wire).collect();
         let upkeep = &Upkeep::new(self);
         let check = PurgeCheck { upkeep, keepers, links, top, grants: None, visible: keepers.pins() };
-        let spared = if keepers.is_partial() && self.shared.map().has_level_needs {
+        let spared = if keepers.is_partial() && self.shared.map().has_level_0_4_0 {
             let mut spared = self
                 .shared
                 .ask_registry(pb::CheckPurge { entries, links, ..Default::default() })

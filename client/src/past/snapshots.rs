@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use eggs_client_core::retention::Places;
-use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::limits::LEVEL_0_4_0;
 use eggs_proto::pb::{registry_request, write_op};
 use eggs_proto::retention::{self, Word};
 use eggs_proto::{InodeId, Time, pb};
@@ -200,7 +200,7 @@ impl Client {
 
     /// Fails unless all hosts support locked snapshots. Servers running 0.3.0 would ignore a lock.
     async fn check_has_locks(&self) -> Result<()> {
-        if self.cluster_map().await?.level < LEVEL_NEEDS {
+        if self.cluster_map().await?.level < LEVEL_0_4_0 {
             let why = "locked snapshots must wait until all hosts have the new version";
             return Err(ClientError::Invalid(why.to_owned()));
         }
@@ -360,7 +360,7 @@ impl Client {
             return Ok(Arc::default());
         }
         let known = self.pinned.lock().clone();
-        let has_fence = self.shared.map().has_level_needs;
+        let has_fence = self.shared.map().has_level_0_4_0;
         let covers =
             |keepers: &Keepers| until <= if has_fence { keepers.purge_fence() } else { keepers.read_at() };
         match known.filter(|(asked, _)| *asked >= began && asked.elapsed() < PINS_FRESH) {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use eggs_proto::limits::{LEVEL_NEEDS, PATH_BYTES_MAX};
+use eggs_proto::limits::{LEVEL_0_4_0, PATH_BYTES_MAX};
 use eggs_proto::settings::{DIRECTORIES_MAX, Setting};
 use eggs_proto::{InodeId, pb};
 use futures_util::future::{BoxFuture, try_join};
@@ -107,7 +107,7 @@ impl Client {
 
     /// Returns whether the cluster's feature level supports handovers.
     pub(super) async fn has_handovers(&self) -> Result<bool> {
-        Ok(self.shared.map().has_level_needs || self.cluster_map().await?.level >= LEVEL_NEEDS)
+        Ok(self.shared.map().has_level_0_4_0 || self.cluster_map().await?.level >= LEVEL_0_4_0)
     }
 
     /// Collects the settings in a tree. Walks depth first, and discards directories without settings in

@@ -148,7 +148,7 @@ impl Handover {
     /// Returns whether the versions of the old directory stay at their keys.
     pub(super) fn keeps_versions(&self, pair: &HandoverPair) -> bool {
         !self.is_move()
-            && self.client.shared.map().has_level_drives
+            && self.client.shared.map().has_level_0_5_0
             && pb::Versioning::of(&pair.old.policies).is_some()
     }
 

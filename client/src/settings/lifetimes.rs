@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::limits::LEVEL_0_4_0;
 use eggs_proto::pb::VersioningChange;
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::retention::{self, ALL_TIME, Lifetime};
@@ -88,7 +88,7 @@ impl Client {
         let op = change.to_wire(directory);
         let set = op.set.unwrap_or_default();
         retention::validate(&set).map_err(ClientError::Invalid)?;
-        if self.cluster_map().await?.level < LEVEL_NEEDS {
+        if self.cluster_map().await?.level < LEVEL_0_4_0 {
             let why = "versioning, expiry and object locks must wait until all hosts have the new version";
             return Err(ClientError::Invalid(why.to_owned()));
         }

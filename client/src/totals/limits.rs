@@ -1,7 +1,7 @@
 //! All limits of a directory. [`Quota`](crate::Quota) has only the limits on bytes and files, and cannot be
 //! extended with new fields.
 
-use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::limits::LEVEL_0_4_0;
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::{InodeId, Time, pb};
 
@@ -53,7 +53,7 @@ impl Client {
     ) -> Result<()> {
         // Hosts running earlier versions would ignore the limits on history and parity.
         let are_new = limits.history_bytes.is_some() || limits.parity_min.is_some();
-        if are_new && !self.shared.map().has_level_needs && self.cluster_map().await?.level < LEVEL_NEEDS {
+        if are_new && !self.shared.map().has_level_0_4_0 && self.cluster_map().await?.level < LEVEL_0_4_0 {
             let why = "limits on history and redundancy are available once all hosts are upgraded";
             return Err(ClientError::Invalid(why.to_owned()));
         }

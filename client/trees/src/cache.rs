@@ -75,7 +75,7 @@ impl CacheTree {
         for path in paths {
             match stat_behind_links(&self.view, path).await {
                 Ok(found) if found.is_directory() => {
-                    trees.push(PagedDirectory::root(found.inode, path.into(), ()))
+                    trees.push(PagedDirectory::root(found.inode, path.into(), ()));
                 }
                 Ok(found) => files.push((TreePath::from(path), found.inode)),
                 Err(error) => self.run.tolerate(error)?,

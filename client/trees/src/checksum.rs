@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn known_sums() {
+    fn checksums_match_known_test_vectors() {
         for (algorithm, expected) in [
             (Algorithm::Crc32, "352441c2"),
             (Algorithm::Sha256, "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad"),

@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_may_be_longer_than_the_kernel_takes() {
+    fn paths_may_exceed_the_kernel_limit() {
         let directory = tempfile::tempdir().unwrap();
         let mut path = directory.path().to_owned();
         for _ in 0..60 {
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn directories_are_not_made_through_links() {
+    fn make_directory_rejects_symlinks() {
         let directory = tempfile::tempdir().unwrap();
         let real = directory.path().join("real");
         make_directory(&real).unwrap();

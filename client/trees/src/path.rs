@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn a_relative_path_is_refused_with_the_fix() {
+    fn invalid_paths_are_rejected_and_relative_ones_get_a_suggestion() {
         let error = ClusterPath::parse(b"data/x").unwrap_err();
         assert!(error.contains("try '/data/x'"), "{error}");
         let error = ClusterPath::parse(b"./x").unwrap_err();
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn within() {
+    fn is_within_compares_whole_components() {
         assert!(path("/a/b").is_within(&path("/a")));
         assert!(path("/a").is_within(&path("/a")));
         assert!(path("/a").is_within(&path("/")));
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_can_be_pasted() {
+    fn quoted_paths_round_trip_through_bash() {
         assert_eq!(quoted("/a/b-c.d"), "/a/b-c.d");
         for path in
             [&b"/\xff\xfea"[..], b"/new\nline", b"/\\x41'\"\t$HOME", br"/\x41", "/é\u{1b}1".as_bytes()]

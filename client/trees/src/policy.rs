@@ -462,7 +462,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_policy_get_prints_can_be_set() {
+    fn policy_get_output_is_accepted_by_set() {
         let kept = |typed: &[&str]| {
             let change =
                 typed.iter().try_fold(PolicyChange::new(), |change, text| change.set(text.parse().unwrap()));
@@ -476,7 +476,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_change_that_keeps_everything_may_skip_its_day() {
+    fn only_keep_everything_changes_skip_the_grace_period() {
         let change = |typed: &str| {
             typed
                 .split(' ')
@@ -507,7 +507,7 @@ mod tests {
     }
 
     #[test]
-    fn the_defaults_read_well() {
+    fn default_policies_format_as_expected() {
         let defaults = eggs_proto::policy::defaults();
         let own = Policies { stripe: defaults.stripe, ..Policies::default() };
         let lines = lines(&DirectoryPolicies { own, effective: defaults });

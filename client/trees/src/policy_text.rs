@@ -365,7 +365,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_printed_can_be_typed() {
+    fn storage_policies_round_trip_through_text() {
         for typed in [
             "span=4K:inline,64K:mirror3,64M:4+2",
             "span=64K:mirror3,8M:4+2,64M:10+4",
@@ -390,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn how_long_the_past_is_kept_is_said_in_words() {
+    fn retention_settings_round_trip_through_text() {
         let set = |typed: &str| {
             let Parsed::Kept(kept) = parse(typed).unwrap() else { panic!("{typed}") };
             let retention = Some(eggs_proto::pb::Retention { kept: Some(kept), ..Default::default() });
@@ -418,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn lifetimes_are_printed_as_they_are_typed() {
+    fn lifetimes_round_trip_through_text() {
         for typed in [
             "noncurrent=all",
             "noncurrent=30d",
@@ -433,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn usual_words_and_short_forms_are_understood() {
+    fn synonyms_and_short_forms_are_accepted() {
         for (typed, printed) in [
             ("keep=forever", "keep=all"),
             ("versions=unlimited", "versions=all"),
@@ -451,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_are_read_as_people_write_them() {
+    fn sizes_accept_common_suffixes() {
         for text in ["64K", "64k", "64KiB", "64KB", "65536", "0.0625M"] {
             assert_eq!(size_of(text), Ok(65536), "{text}");
         }
@@ -461,7 +461,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_named() {
+    fn parse_errors_name_the_problem() {
         for (typed, named) in [
             ("span", "KIND=RULES"),
             ("spam=4K", "unknown policy 'spam'"),

@@ -173,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_compared_is_named_while_nothing_is_copied() {
+    fn compared_path_is_shown_only_while_not_copying() {
         let progress = Progress::new();
         assert_eq!(progress.counts().comparing, None);
         progress.comparing(|| "a".to_owned());
@@ -187,7 +187,7 @@ mod tests {
 
     /// Throttling must not put the thread to sleep, because this runtime has only one.
     #[tokio::test]
-    async fn work_over_the_limit_waits_and_can_be_aborted() {
+    async fn throttled_work_waits_and_can_be_aborted() {
         let progress = Progress::new().limited(1 << 20);
         let started = Instant::now();
         let work = async {

@@ -220,7 +220,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_set_before_is_told_while_it_keeps_more() {
+    fn former_policy_is_reported_while_it_keeps_more() {
         const DAY: u64 = 24 * 3600 * 1_000_000_000;
         let said = |days: u64, left, ends| Said { value: days * DAY, left, ends };
         let keep = vec![
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn a_policy_waits_only_for_those_that_keep_more() {
+    fn new_policy_waits_only_for_former_policies_that_keep_more() {
         let present = |value| Said { value, left: Time::MAX, ends: Time::MAX };
         let before = |value, ends| Said { ends: Time(ends), ..present(value) };
         let from = |keep: &[Said], versions: &[Said]| {

@@ -23,7 +23,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_are_typed_in_many_ways() {
+    fn parses_sizes_with_various_suffixes() {
         for (text, bytes) in [
             ("0", 0),
             ("100", 100),

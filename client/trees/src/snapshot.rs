@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn snapshots_of_directories_that_are_gone_are_found_by_their_path() {
+    fn snapshots_of_deleted_directories_are_found_by_path() {
         let all = vec![
             snapshot("old", 7, "/d"),
             snapshot("other", 8, "/e"),
@@ -347,7 +347,7 @@ mod tests {
 
     /// Both snapshots are listed with the same path.
     #[test]
-    fn of_several_directories_with_a_path_one_must_be_named() {
+    fn ambiguous_snapshot_path_requires_an_inode() {
         let found = |directories: &[u64]| SnapshotCandidates {
             there: Some(InodeId(8)),
             snapshots: directories.iter().map(|&directory| snapshot("before", directory, "/d")).collect(),

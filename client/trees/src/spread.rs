@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn blocks_too_near_each_other_are_seen() {
+    fn detects_blocks_sharing_a_disk_or_failure_domain() {
         let disk = |id: u64, domain: &str| BlockServiceInfo {
             id,
             failure_domain: domain.to_owned(),

@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn minutes_and_months_are_read_and_said_apart() {
+    fn minutes_and_months_are_distinguished() {
         for (typed, printed, said) in [
             ("6m", "6m", "07:54 today (6 minutes ago)"),
             ("6mo", "6mo", "2026-07-16 16:38 (6 months ago)"),
@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn every_form_is_read() {
+    fn parses_every_supported_form() {
         const DAY: u64 = 24 * 3600 * 1_000_000_000;
         // NOW is 22:13:20 of a Tuesday.
         let today = NOW.0 - NOW.0 % DAY;
@@ -402,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn days_are_those_of_the_time_zone() {
+    fn days_are_interpreted_in_the_time_zone() {
         let zone = TimeZone::fixed(jiff::tz::offset(5));
         let read = |text| Typed::parse(text).unwrap().instant(NOW, &zone).map(rfc3339);
         // In that zone it is 3:13 on the next day.
@@ -416,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn what_other_programs_print_is_read() {
+    fn parses_times_printed_by_git_stat_and_date() {
         for (text, nanoseconds) in [
             // git log: default, local, iso, iso-strict, rfc, unix.
             ("Tue Nov 14 17:13:20 2023 -0500", 0),
@@ -445,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn a_named_zone_counts() {
+    fn explicit_zone_overrides_the_local_one() {
         let mut texts = vec![
             ("2023-11-14 18:00 UTC", "2023-11-14T18:00:00Z"),
             ("2023-11-14T18:00[UTC]", "2023-11-14T18:00:00Z"),
@@ -505,7 +505,7 @@ mod tests {
     }
 
     #[test]
-    fn the_past_is_over() {
+    fn past_rejects_future_times() {
         let past = |text: &str, now| Typed::parse(text).unwrap().past(now);
         assert_eq!(past("10min", NOW), Ok(Time(NOW.0 - 600_000_000_000)));
         let error = past("2999-01-01", NOW).unwrap_err();
@@ -516,7 +516,7 @@ mod tests {
     }
 
     #[test]
-    fn files_may_be_older() {
+    fn file_times_may_be_before_1970() {
         let typed = |text| eggs_client::file_time(Typed::parse(text).unwrap().of_file().unwrap());
         let moon = typed("1969-07-20T20:17:40Z");
         assert_eq!(moon.0.cast_signed(), -14_182_940_000_000_000);
@@ -526,7 +526,7 @@ mod tests {
     }
 
     #[test]
-    fn printed_times_read_back() {
+    fn printed_times_round_trip() {
         let time = Time(1_700_000_000_123_456_789);
         assert_eq!(rfc3339(time), "2023-11-14T22:13:20.123456789Z");
         assert_eq!(read(&rfc3339(time)), Ok(time));
@@ -535,14 +535,14 @@ mod tests {
     }
 
     #[test]
-    fn only_today_needs_no_date() {
+    fn readable_omits_the_date_only_for_today() {
         let earlier = Time(NOW.0 - 4 * 3_600_000_000_000);
         assert_eq!(readable_at(earlier, NOW, &TimeZone::UTC), "18:13");
         assert_eq!(readable_at(earlier, NOW, &TimeZone::fixed(jiff::tz::offset(5))), "2023-11-14 23:13");
     }
 
     #[test]
-    fn durations() {
+    fn typed_duration_accepts_only_positive_durations() {
         assert_eq!(typed_duration("30s"), Ok(Duration::from_secs(30)));
         assert_eq!(typed_duration("2"), Ok(Duration::from_secs(2)));
         assert_eq!(typed_duration("500ms"), Ok(Duration::from_millis(500)));
@@ -552,7 +552,7 @@ mod tests {
     }
 
     #[test]
-    fn ages() {
+    fn formats_ages_and_last_seen() {
         assert_eq!(age(Time(NOW.0 - 3_000_000_000), NOW), "3s ago");
         assert_eq!(age(Time::ZERO, NOW), "never");
         assert_eq!(last_seen(NOW, NOW), "last seen 0s ago");

@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_weigh_what_they_take() {
+    fn weight_is_twice_the_size_within_bounds() {
         assert_eq!(weight(0), FILE_MIB_MIN);
         assert_eq!(weight(10 << 20), 20);
         assert_eq!(weight(u64::MAX), FILE_MIB_MAX);
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_copied_is_kept_when_the_rest_can_follow_later() {
+    fn only_transient_errors_keep_the_partial_copy() {
         let refused = |kind| ClientError::Refused { kind, reason: String::new(), path: String::new() };
         let local =
             |kind: ErrorKind| ClientError::Local { what: String::new(), error: Arc::new(kind.into()) };

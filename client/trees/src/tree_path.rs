@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn names_follow_where_the_walk_began() {
+    fn joined_names_extend_the_start_path() {
         for (path, shown, name) in [
             (top("/"), "/", None),
             (top("/a/b"), "/a/b", Some("b")),
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_of_any_length_needs_no_stack() {
+    fn very_deep_path_does_not_overflow_the_stack() {
         let deep = (0..200_000).fold(top("/"), |path, _| path.join(b"d"));
         assert_eq!(deep.to_bytes().len(), 400_000);
     }

@@ -123,7 +123,7 @@ impl VerifyTree {
             };
             match found {
                 Ok(found) if found.is_directory() => {
-                    trees.push(PagedDirectory::root(found.inode, path.into(), ()))
+                    trees.push(PagedDirectory::root(found.inode, path.into(), ()));
                 }
                 Ok(Metadata { inode, size, .. }) => {
                     files.push(FileToVerify { path: path.into(), inode, size, died_at: None });

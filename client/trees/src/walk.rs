@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn directories_are_left_after_what_is_in_them() {
+    async fn directories_are_left_after_their_children() {
         let recorder = Arc::new(RecordingVisitor::default());
         visit(recorder.clone(), "r".into()).await.unwrap();
         let log = recorder.log.lock();
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_refusal_breaks_those_above_and_nobody_else() {
+    async fn refusal_marks_only_ancestors_as_broken() {
         let recorder =
             Arc::new(RecordingVisitor { refuse_enter: Some("rab"), ..RecordingVisitor::default() });
         let outcome = visit(recorder.clone(), "r".into()).await;
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_final_failure_ends_it() {
+    async fn final_error_ends_the_walk() {
         let recorder =
             Arc::new(RecordingVisitor { finally_refuse: Some("ra"), ..RecordingVisitor::default() });
         let outcome = visit(recorder.clone(), "r".into()).await;
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_failure_deep_down_needs_no_stack() {
+    async fn error_in_very_deep_tree_does_not_overflow_the_stack() {
         let outcome = visit(Arc::new(Deep(200_000)), 0).await;
         assert_eq!(outcome, Err(ErrorKind::Stopped));
     }

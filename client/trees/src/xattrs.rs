@@ -199,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn attributes_go_there_and_back() {
+    fn xattrs_round_trip_through_a_local_file() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("f");
         let file = File::create(&path).unwrap();
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_of_a_location_stays_there() {
+    fn location_specific_xattrs_are_not_copied() {
         for (name, kept) in [
             (&b"user.a"[..], true),
             (b"system.posix_acl_access", true),

@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_conflict_runs_at_once() {
+    fn non_conflicting_transactions_run_concurrently() {
         let mut locks = Locks::default();
         assert!(locks.acquire(t(1), set(&[(1, Shared), (2, Exclusive)])));
         assert!(locks.acquire(t(2), set(&[(1, Shared), (3, Exclusive)])));
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn the_stronger_of_two_locks_on_one_resource_counts() {
+    fn stronger_lock_mode_wins_for_same_resource() {
         let both = set(&[(1, Shared), (1, Exclusive), (1, Shared)]);
         assert_eq!(both, set(&[(1, Exclusive)]));
         assert!(both.conflicts(&set(&[(1, Shared)])));
@@ -232,7 +232,7 @@ mod tests {
     proptest! {
         /// XD-6 and XD-7 hold in whatever order transactions begin and finish.
         #[test]
-        fn no_conflict_runs_at_once_first_come_first_served_and_all_finish(
+        fn conflicting_transactions_run_serially_in_order_and_all_finish(
             sets in sets(), choices in prop::collection::vec(any::<prop::sample::Index>(), 64)
         ) {
             let mut locks = Locks::default();

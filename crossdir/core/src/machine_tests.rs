@@ -126,7 +126,7 @@ fn a_full_disk_refuses_only_calls_that_have_no_transaction() {
 }
 
 #[test]
-fn an_answer_is_kept_until_its_session_goes_on() {
+fn reply_is_kept_until_session_begins_a_newer_call() {
     let mut table = MemoryTable::default();
     let session = SessionId(5);
     assert_eq!(answer(&table, session, 1).unwrap(), Answer::Unknown);
@@ -145,7 +145,7 @@ fn an_answer_is_kept_until_its_session_goes_on() {
 }
 
 #[test]
-fn a_session_that_went_on_before_its_transaction_ended_gets_only_its_last_answer() {
+fn retiring_older_transaction_does_not_affect_newer_call() {
     let mut table = MemoryTable::default();
     begun(&mut table, 1, 5, 1).unwrap();
     begun(&mut table, 2, 5, 2).unwrap();
@@ -157,7 +157,7 @@ fn a_session_that_went_on_before_its_transaction_ended_gets_only_its_last_answer
 }
 
 #[test]
-fn the_end_comes_in_order_and_once() {
+fn finish_and_retire_are_ordered_and_idempotent() {
     let mut table = MemoryTable::default();
     begun(&mut table, 1, 5, 1).unwrap();
     let outcome = apply(&mut table, 2, retire(vec![1]));
@@ -178,7 +178,7 @@ fn the_end_comes_in_order_and_once() {
 }
 
 #[test]
-fn old_sessions_go_when_new_ones_come() {
+fn new_sessions_sweep_expired_ones() {
     let mut table = MemoryTable::default();
     for session in 1..=100 {
         let transaction = begun(&mut table, session, session, 1).unwrap();
@@ -199,7 +199,7 @@ fn old_sessions_go_when_new_ones_come() {
 
 proptest! {
     #[test]
-    fn no_bytes_stop_the_machine(bytes in prop::collection::vec(any::<u8>(), 0..100)) {
+    fn arbitrary_command_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..100)) {
         let mut table = MemoryTable::default();
         apply_bytes(&mut table, 1, &bytes);
     }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use eggs_machine::{ByRef, Table};
 use eggs_proto::balance::Balance;
 use eggs_proto::limits::{
-    LEVEL_NEEDS, LEVEL_PAST, LEVEL_PLACEHOLDERS, MKDIR_NAMES_MAX, PATH_BYTES_MAX, PINS_MAX,
+    LEVEL_0_4_0, LEVEL_PAST, LEVEL_PLACEHOLDERS, MKDIR_NAMES_MAX, PATH_BYTES_MAX, PINS_MAX,
 };
 use eggs_proto::names::{self, NameError};
 use eggs_proto::xattrs::{self, XattrError};
@@ -100,7 +100,7 @@ pub fn prepare<T: Table + ?Sized>(
 /// and those flags have no meaning below that level.
 fn purge_as_at(level: u32, op: &pb::PurgeInode) -> pb::PurgeInode {
     let mut op = op.clone();
-    if let Some(removal) = op.removal.as_mut().filter(|_| level < LEVEL_NEEDS) {
+    if let Some(removal) = op.removal.as_mut().filter(|_| level < LEVEL_0_4_0) {
         removal.breaks_locks = false;
         removal.knows_versions = false;
     }
@@ -373,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_that_make_no_sense_are_refused_before_they_are_logged() {
+    fn invalid_requests_are_refused_before_logging() {
         let cases = [
             (mkdir(0, b"n"), CrossdirError::Malformed),
             (mkdir(u64::MAX, b"n"), CrossdirError::Malformed),
@@ -433,7 +433,7 @@ mod tests {
 
     /// A 0.2.0 driver would not unlock the replaced directory.
     #[test]
-    fn a_directory_replaces_only_another_one_and_only_when_all_replicas_know_how() {
+    fn replacing_a_directory_requires_valid_target_and_protocol_level() {
         let begin = |target, replaced_directory, level| {
             let op = Op::Move(pb::Move { replaced_directory, ..moved(dir(1), target, dir(1)) });
             let begun = prepare(&MemoryTable::default(), &op, SessionId(1), 1, level, None);
@@ -453,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn more_attributes_wait_until_all_replicas_can_keep_them() {
+    fn extra_mkdir_attributes_require_protocol_level() {
         let more = Some(pb::MoreAttributes::default());
         let op = Op::Mkdir(pb::Mkdir { parent: ROOT, name: name(b"n"), attributes: None, more });
         let begin = |level| {
@@ -465,7 +465,7 @@ mod tests {
     }
 
     #[test]
-    fn snapshots_that_a_purge_names_are_bounded_and_wait_until_all_replicas_can_keep_them() {
+    fn purge_snapshot_list_is_bounded_and_requires_protocol_level() {
         let begin = |snapshots, level| {
             let removal = Some(pb::Removal { pinned: vec![1; snapshots], ..Default::default() });
             let op =
@@ -501,7 +501,7 @@ mod tests {
     }
 
     #[test]
-    fn new_directories_count_before_the_map_has_them() {
+    fn placement_counts_new_directories_before_map_update() {
         let alive = |group| pb::GroupPlace { group, alive: true, ..Default::default() };
         let groups = vec![alive(5), alive(9)];
         let mut balance = Balance::from_map(&pb::ClusterMapReply { groups, ..Default::default() });

@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_needs_room_at_its_parent_on_its_own_shard_and_here() {
+    fn mkdir_needs_space_on_parent_shard_own_shard_and_coordinator() {
         let full = |op: &Op, full_shard: u32, is_full_here| {
             let store =
                 pb::StoreInfo { id: 1, alive: true, full: true, host: "a".into(), ..Default::default() };

@@ -2,7 +2,7 @@
 //! This is checked before the transaction is logged, like the transaction's [areas](crate::areas).
 
 use eggs_proto::access::{Caller, Role};
-use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::limits::LEVEL_0_4_0;
 use eggs_proto::pb::crossdir_request::Op;
 use eggs_proto::settings::check_may_end;
 use eggs_proto::{CrossdirError, InodeId, ServiceError, pb};
@@ -14,7 +14,7 @@ pub fn to_check(op: &Op, caller: &Caller, level: u32) -> Option<InodeId> {
         return None;
     };
     let target = InodeId(*target);
-    (target.is_directory() && level >= LEVEL_NEEDS && caller.role_in(&[]) < Role::Admin).then_some(target)
+    (target.is_directory() && level >= LEVEL_0_4_0 && caller.role_in(&[]) < Role::Admin).then_some(target)
 }
 
 /// Refuses a caller who may not remove this directory.

@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_driver_has_a_name_that_kubernetes_accepts() {
+    fn driver_name_must_be_valid_for_kubernetes() {
         for name in [DRIVER_NAME, "a", "second-site.csi.eggsfs"] {
             assert_eq!(driver_name(name).as_deref(), Ok(name));
         }

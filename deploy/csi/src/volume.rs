@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_is_in_the_context_or_is_the_id() {
+    fn path_comes_from_context_or_volume_id() {
         let context =
             HashMap::from([(PATH.to_owned(), "/a".to_owned()), ("other".to_owned(), String::new())]);
         assert_eq!(
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_is_mounted_in_any_mode_and_never_formatted() {
+    fn mount_modes_are_accepted_but_block_and_fs_type_are_not() {
         assert!(!VolumeAccess::of(&capability(Mode::MultiNodeMultiWriter)).unwrap().is_read_only);
         assert!(VolumeAccess::of(&capability(Mode::MultiNodeReaderOnly)).unwrap().is_read_only);
         assert!(VolumeAccess::of(&capability(Mode::Unknown)).is_err());

@@ -23,7 +23,7 @@ use crate::hosts::Hosts;
 use crate::layout::ClusterLayout;
 use crate::manifest::DISKS_MAX;
 use crate::named::{DiskPath, NamedDisk, NamedDiskState};
-use crate::{copies, loss, mend, mishaps, plan};
+use crate::{copies, loss, mishaps, plan, repair};
 
 /// A start fails if it makes no progress for this long after the shards are checked.
 pub(crate) const READY_MAX: Duration = Duration::from_secs(60);
@@ -125,7 +125,7 @@ impl Cluster {
             check(&config, &more)?;
             let data = plan::absolute(&config.data);
             loss::check(&data, &plan::absolute_paths(&more))?;
-            mend::mend(&data)?;
+            repair::repair(&data)?;
             // Run the steps that can fail without leaving anything on disk first.
             let (directory, listeners, layout) = if data.join("FORMAT").exists() {
                 let directory = DataDirectory::open(&data, "embedded")?;

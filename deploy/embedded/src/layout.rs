@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn a_place_is_free_when_its_disk_is_not_missed() {
+    fn slot_is_free_only_when_its_disk_is_no_longer_needed() {
         let data = tempfile::tempdir().unwrap();
         let layout = ClusterLayout { data: data.path().to_owned(), previous_disks: 3, ..layout(1, 3) };
         std::fs::create_dir_all(layout.place(0)).unwrap();
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn disks_are_dealt_evenly_and_keep_their_host() {
+    fn disks_are_spread_evenly_and_keep_their_host() {
         let paths = |layout: ClusterLayout, host| -> Vec<String> {
             layout.disks_of(host).iter().map(|disk| disk.path.display().to_string()).collect()
         };

@@ -20,7 +20,7 @@
 //! ```
 //!
 //! Disks may also be anywhere else ([`More::disks`]). A start first checks for lost metadata (`loss`), then
-//! repairs what it can (`mend`), and then decides which disk is where (`plan`, `named`).
+//! repairs what it can (`repair`), and then decides which disk is where (`plan`, `named`).
 //!
 //! With one host, each disk is a failure domain. With several, each host is.
 //!
@@ -39,7 +39,6 @@ mod layout;
 mod locate;
 mod loss;
 mod manifest;
-mod mend;
 mod metadata_only;
 mod mishaps;
 mod named;
@@ -47,6 +46,7 @@ mod one_host;
 mod plan;
 mod process;
 mod readyz;
+mod repair;
 mod restored;
 mod stores;
 mod survey;

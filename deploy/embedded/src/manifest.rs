@@ -184,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn golden_bytes_of_which_no_part_is_whole() {
+    fn golden_bytes_match_and_every_truncation_is_detected() {
         let directory = tempfile::tempdir().unwrap();
         let written = |manifest: &Manifest| {
             manifest.write(directory.path()).unwrap();
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn it_reads_what_it_wrote_and_nothing_newer() {
+    fn manifest_round_trips_and_rejects_newer_or_invalid_files() {
         let directory = tempfile::tempdir().unwrap();
         assert_eq!(Manifest::read(directory.path()).unwrap(), None);
         Manifest::new(3, 8).write(directory.path()).unwrap();

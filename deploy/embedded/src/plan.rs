@@ -141,7 +141,7 @@ mod tests {
     use crate::write_restored;
 
     #[test]
-    fn named_disks_replace_the_folders_that_a_restore_has_only_planned() {
+    fn named_disks_replace_uncreated_default_folders_after_restore() {
         let directory = tempfile::tempdir().unwrap();
         let data = directory.path().join("data");
         let disk = directory.path().join("disk");

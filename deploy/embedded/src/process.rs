@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_left_behind_by_a_killed_process_stops_nobody() {
+    fn stale_pid_file_is_ignored() {
         let data = tempfile::tempdir().unwrap();
         std::fs::write(data.path().join(PID_FILE), format!("{}\n", std::process::id())).unwrap();
         assert!(Running::find(data.path()).unwrap().is_none());

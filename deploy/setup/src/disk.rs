@@ -335,7 +335,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_without_a_class_is_flash() {
+    fn storage_class_defaults_to_flash() {
         let text = |typed: &str| typed.parse::<Disk>().map(|disk| disk.to_string()).ok();
         assert_eq!(
             [text("/a:b/c"), text("/a:hdd")],

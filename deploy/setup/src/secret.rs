@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_that_was_received_can_be_loaded_and_replaces_nothing() {
+    fn received_secret_loads_and_never_overwrites_a_file() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("secret");
         drop(SecretFile::begin(&path).unwrap());

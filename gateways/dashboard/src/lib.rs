@@ -7,16 +7,16 @@
 //!
 //! The invariants, each with the tests that check it:
 //!
-//! - **DB-1** A link logs in one browser, once (`a_link_logs_in_once`).
+//! - **DB-1** A link logs in one browser, once (`login_link_works_only_once`).
 //! - **DB-2** The dashboard sends requests to the cluster with the name and role of its caller, and a session
 //!   ends when that user is removed, expires or gets another role (`each_route_needs_its_role`,
-//!   `a_session_ends_with_the_role_of_its_user`, `a_session_follows_the_grants_of_its_user`).
+//!   `session_ends_when_the_role_of_its_user_changes`, `a_session_follows_the_grants_of_its_user`).
 //! - **DB-3** A page of another site can neither read files nor change anything
-//!   (`other_sites_trigger_nothing`).
-//! - **DB-4** A browser never runs a stored file (`stored_files_are_no_pages`).
+//!   (`cross_site_requests_are_rejected`).
+//! - **DB-4** A browser never runs a stored file (`stored_files_are_never_served_as_web_pages`).
 //! - **DB-5** A share link shows only its file or its tree, only with its password if it has one, and only
 //!   while it is valid and its creator may read that file or tree (`a_link_shows_its_tree_and_nothing_else`,
-//!   `a_link_reads_as_its_maker_until_it_ends`).
+//!   `link_reads_with_its_creators_rights_until_it_ends`).
 //!
 //! Items added to this crate after 0.3.0 are internal, unless `client/api.txt` lists them.
 

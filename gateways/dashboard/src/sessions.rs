@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn links_and_sessions_end_in_time() {
+    fn links_and_sessions_expire() {
         let sessions = Sessions::new();
         let secret = Secret::from_bytes([1; 32]);
         let now = Instant::now();
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn many_sessions_end_only_those_of_their_user() {
+    fn session_limit_evicts_only_sessions_of_the_same_user() {
         let sessions = Sessions::new();
         let secret = Secret::from_bytes([1; 32]);
         let now = Instant::now();

@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_name_comes_back() {
+    fn names_round_trip_through_json() {
         for (bytes, text) in [(&b"a b+\n"[..], "a b+\n"), (b"%41", "%2541"), (b"\xff\xc3\xa9\xc3", "%FFé%C3")]
         {
             let name = EncodedName(Bytes::from_static(bytes));
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_paths_and_instants_are_refused() {
+    fn invalid_paths_and_instants_are_rejected() {
         for path in ["", "a", "/a/../b", "/a/%2E%2E", "/%00"] {
             assert!(from_value::<Path>(json!(path)).is_err(), "{path}");
         }

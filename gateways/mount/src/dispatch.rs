@@ -117,7 +117,7 @@ impl RunningMount {
         let mut names = self.names();
         let outputs = names.step(event, now);
         if let Some(export) = &self.export {
-            export.observations.store(names.take_sightings());
+            export.observations.store(names.take_observations());
         }
         outputs
     }

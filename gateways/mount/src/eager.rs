@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_thread_runs_what_it_wakes_but_not_for_ever() {
+    async fn scope_runs_woken_tasks_inline_up_to_a_limit() {
         let tasks = TaskTracker::new();
         let runtime = Handle::current();
         let (first, mut woken) = oneshot::channel();

@@ -53,13 +53,13 @@ mod backend;
 mod dispatch;
 mod eager;
 mod follow;
+mod handle_locations;
 mod kept;
 mod kernel;
 mod locks;
 mod options;
 mod process;
 mod read;
-mod sightings;
 mod write;
 
 #[doc(hidden)]

@@ -35,13 +35,13 @@ use crate::backend::{MountedCluster, found, is_out_of_reach};
 use crate::dispatch::RunningMount;
 use crate::dispatch::deadlines::{enforce_deadlines, report_alive};
 use crate::dispatch::exported::NfsExport;
+use crate::handle_locations::HandleLocationStore;
 use crate::kernel::{FuseConnection, RequestReaderGate, Session};
 use crate::options::{MoreOptions, Options};
 use crate::process::heartbeat::{first_report, heartbeat};
 use crate::process::mountpoint::{is_left_behind, prepare_stage};
 use crate::process::pending::PendingMount;
 use crate::process::record::{STORED, STORING};
-use crate::sightings::HandleLocationStore;
 use crate::write::WritableFiles;
 use crate::write::shared::{SharedWriteState, while_rising};
 use crate::write::staging::blocking;
@@ -415,7 +415,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_few_lost_files_are_named() {
+    fn only_the_first_lost_files_are_named() {
         let files: Vec<String> = (0..7).map(|n| format!("/{n}")).collect();
         assert_eq!(named(&files[..2]), "/0, /1");
         assert_eq!(named(&files), "/0, /1, /2, /3, /4 and 2 more");

@@ -127,7 +127,7 @@ mod tests {
     use clap::CommandFactory;
 
     #[test]
-    fn the_arguments_hold_together() {
+    fn argument_definitions_are_consistent() {
         super::GatewayArgs::command().debug_assert();
     }
 }

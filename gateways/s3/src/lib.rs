@@ -12,7 +12,7 @@
 //! - **S3-2** An acknowledged change is durable, and visible through every gateway and mount. Only one of two
 //!   conditional writes of a file wins (`bucket`).
 //! - **S3-3** A listing contains each key that existed throughout it exactly once, in byte order
-//!   (`pages_are_those_of_a_sorted_map`).
+//!   (`pages_match_a_sorted_map_model`).
 //! - **S3-4** A body that is truncated, or fails a checksum, is never published under a name (`body`,
 //!   `sums`).
 //! - **S3-5** Memory use is bounded, whatever clients send (`server`, `body`, `eggs_transfer`).

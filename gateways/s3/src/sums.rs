@@ -218,7 +218,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_crcs_of_parts_give_that_of_the_whole() {
+    fn part_crcs_combine_to_the_whole_object_crc() {
         for algorithm in [Algorithm::Crc32, Algorithm::Crc32c, Algorithm::Crc64nvme] {
             let sum = |text: &str| {
                 let mut hasher = Hasher::new(Some(algorithm));

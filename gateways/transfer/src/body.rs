@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_body_that_merely_stops_is_cut_unless_its_length_or_protocol_says_otherwise() {
+    async fn truncated_body_is_detected_by_length_or_protocol() {
         let stops = || StreamBody::new(stream::iter([Ok::<_, ()>(Frame::data(Bytes::from(DATA)))]));
         assert!(!is_whole(Version::HTTP_2, None, stops()).await);
         assert!(!is_whole(Version::HTTP_2, Some(6), stops()).await);

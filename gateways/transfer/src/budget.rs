@@ -115,7 +115,7 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     #[tokio::test]
-    async fn a_transfer_that_grows_leaves_half_of_the_budget_to_others() {
+    async fn growing_transfer_leaves_half_of_the_budget_free() {
         let budget = HttpTransferBudget::new(8, Duration::ZERO);
         let slow = budget.reserve(MIB).await.unwrap();
         assert!(budget.spare(&slow, 3 * MIB));
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_full_budget_admits_only_small_requests_until_memory_returns() {
+    async fn exhausted_budget_admits_only_small_requests() {
         let budget = HttpTransferBudget::new(8, Duration::ZERO);
         let all = budget.reserve(u64::MAX).await.unwrap();
         budget.reserve(FREE_BYTES).await.unwrap();

@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_are_those_of_rfc_9110() {
+    fn range_parsing_follows_rfc_9110() {
         for (header, range) in [
             ("bytes=0-0", 0..1),
             ("bytes=2-", 2..10),

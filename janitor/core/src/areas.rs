@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lender_is_whole_if_no_byte_is_left_out() {
+    fn ranges_are_whole_only_if_they_cover_every_byte() {
         assert!(is_whole(vec![5..9, 0..6, 1..2], 9));
         assert!(!is_whole(vec![0..4, 5..9], 9));
         assert!(!is_whole(vec![0..4, 4..8], 9));

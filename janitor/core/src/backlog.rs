@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn work_that_ends_soon_is_not_counted() {
+    fn short_work_is_not_counted() {
         let mut backlog = Backlog::default();
         assert!(!backlog.begin_count(second(0)));
         backlog.begin(second(0));
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn the_time_left_is_that_of_all_entries_that_are_due() {
+    fn time_left_covers_all_due_entries() {
         let mut backlog = counted();
         assert!(matches!(reported(&mut backlog, second(3)), (900, 9000, 9 | 10)));
         remove(&mut backlog, 100, second(4));
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_count_replaces_the_last_one_when_it_is_whole_or_has_found_more() {
+    fn new_count_replaces_the_last_when_complete_or_larger() {
         let mut backlog = counted();
         assert!(!backlog.begin_count(second(34)) && backlog.begin_count(second(35)));
         find(&mut backlog, 500);
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_found_stays_due_during_a_pause() {
+    fn counted_entries_stay_due_during_a_pause() {
         let mut backlog = counted();
         backlog.pause();
         assert_eq!(reported(&mut backlog, second(99)), (900, 9000, 0));

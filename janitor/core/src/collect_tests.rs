@@ -30,7 +30,7 @@ fn lived(created_at: Time, died_at: Time) -> Entry {
 }
 
 #[test]
-fn an_entry_goes_when_no_instant_of_it_is_kept() {
+fn entry_is_removed_when_none_of_its_instants_is_kept() {
     let rule = rule(10, ALL_VERSIONS);
     assert_eq!(rule.judge(&lived(ago(90), ago(10)), 0, NOW), Verdict::Goes);
     assert_eq!(rule.judge(&lived(ago(90), ago(9)), 0, NOW), Verdict::Stays(Time(NOW.0 + HOUR)));
@@ -42,7 +42,7 @@ fn an_entry_goes_when_no_instant_of_it_is_kept() {
 }
 
 #[test]
-fn a_move_that_does_not_end_is_waited_for() {
+fn collection_waits_for_a_long_running_move() {
     let begun = |quarters: u64, finished| TransactionInfo {
         started_at: NOW.0 - quarters * HOUR / 4,
         finished,
@@ -53,7 +53,7 @@ fn a_move_that_does_not_end_is_waited_for() {
 }
 
 #[test]
-fn a_policy_that_has_ended_keeps_nothing() {
+fn ended_policy_keeps_nothing() {
     let mut rule = rule(1, ALL_VERSIONS);
     rule.keep.push(Said { value: 100 * HOUR, left: Time::MAX, ends: Time(NOW.0 + 3 * HOUR) });
     assert_eq!(rule.judge(&lived(ago(90), ago(5)), 0, NOW), Verdict::Stays(Time(NOW.0 + 3 * HOUR)));
@@ -64,7 +64,7 @@ fn a_policy_that_has_ended_keeps_nothing() {
 }
 
 #[test]
-fn a_snapshot_keeps_what_was_visible_then() {
+fn snapshot_keeps_entries_visible_at_its_instant() {
     let pin =
         |name: &str, hours, until| Pin { name: name.into(), instant: ago(hours).0, until, ..Pin::default() };
     let pins = vec![pin("short", 60, NOW.0 + 1), pin("long", 70, NOW.0 + 9), pin("before", 95, 0)];
@@ -115,7 +115,7 @@ fn old_versions_are_counted_for_each_name() {
 }
 
 #[test]
-fn what_waits_has_no_extended_attributes() {
+fn buffered_entries_have_no_extended_attributes() {
     let mut visit = Visit::new(rule(1000, 2), NOW);
     let mut entry = dead("a", 9);
     entry.attributes.as_mut().unwrap().xattrs = vec![eggs_proto::pb::ExtendedAttribute::default()];
@@ -124,13 +124,13 @@ fn what_waits_has_no_extended_attributes() {
 }
 
 #[test]
-fn snapshots_of_one_instant_are_named_once() {
+fn snapshot_instants_are_deduplicated() {
     let pin = |instant| Pin { instant, ..Pin::default() };
     assert_eq!(instants(&[pin(7), pin(3), pin(7)]), [3, 7]);
 }
 
 #[test]
-fn what_snapshots_keep_is_counted_once() {
+fn snapshot_usage_is_counted_once_per_directory() {
     let (mut pinned, sum) = (Pinned::default(), |entries, bytes| Sum { entries, bytes });
     for (directory, found, total) in [
         (1, sum(2, 20), sum(2, 20)),
@@ -147,7 +147,7 @@ fn what_snapshots_keep_is_counted_once() {
 }
 
 #[test]
-fn it_looks_again_when_something_is_due_and_not_all_the_time() {
+fn revisit_follows_due_time_with_a_minimum_interval() {
     let at = |visit: &Visit| visit.next().0 + HOUR - NOW.0;
     let mut visit = Visit::new(rule(64, ALL_VERSIONS), NOW);
     assert_eq!(gone(&mut visit, vec![dead("a", 40), dead("b", 50)]), [0; 0]);
@@ -171,7 +171,7 @@ fn versions_are_counted_every_hour_while_files_are_replaced() {
 }
 
 #[test]
-fn it_looks_again_when_less_is_kept() {
+fn revisit_is_scheduled_for_when_retention_shrinks() {
     let at = |visit: &Visit| visit.next().0 + HOUR - NOW.0;
     let tomorrow = Time(NOW.0 + DAY);
     // A policy was set a moment ago, and everything was kept until then.
@@ -217,7 +217,7 @@ fn look(rule: &Rule, deaths: &BTreeSet<(u8, u64)>, skips: bool) -> (Vec<Entry>, 
 }
 
 #[test]
-fn in_a_busy_directory_few_of_the_entries_that_stay_are_read() {
+fn busy_directory_skips_most_retained_entries() {
     let deaths = (0..10).flat_map(|name| (0..=64).map(move |hours| (name, hours))).collect();
     let (gone, _, read) = look(&rule(64, ALL_VERSIONS), &deaths, true);
     assert_eq!((gone.len(), read), (10, 11));
@@ -225,7 +225,7 @@ fn in_a_busy_directory_few_of_the_entries_that_stay_are_read() {
 
 proptest::proptest! {
     #[test]
-    fn what_a_look_skips_changes_nothing(
+    fn skipping_entries_does_not_change_the_result(
         deaths in proptest::collection::btree_set((0u8..3, 0u64..100), 0..60),
         keep in 0u64..90, versions in proptest::option::of(0u32..5),
         former in proptest::option::of((0u64..90, 0u32..5, 0u64..90)),

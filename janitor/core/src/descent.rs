@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deep_tree_goes_in_one_round_and_so_does_a_wide_one() {
+    fn deep_and_wide_trees_are_removed_in_one_round() {
         let deep: Vec<usize> = (0..20_000).collect();
         for parents in [deep, vec![0; FILLED_MAX + 10]] {
             let mut trees = DeletedTreeModel::new(&parents, BTreeSet::new());
@@ -209,7 +209,7 @@ mod tests {
 
     /// Visits at different times can see such a cycle, if users undelete and move directories in between.
     #[test]
-    fn directories_that_seem_to_be_in_each_other_end_the_round() {
+    fn round_terminates_despite_an_apparent_directory_cycle() {
         let mut trees = DeletedTreeModel::new(&[0, 1], BTreeSet::new());
         trees.names.insert(InodeId(2), vec![InodeId(0)]);
         assert_eq!(trees.round(vec![InodeId(0)], &[]), 3);
@@ -219,7 +219,7 @@ mod tests {
         /// GC-11: whichever directories are due besides the top, no name of an empty directory remains, and
         /// the round finishes quickly.
         #[test]
-        fn only_the_ways_to_what_is_kept_are_left(
+        fn only_paths_to_kept_entries_remain(
             parents in prop::collection::vec(any::<Index>(), 1..40),
             kept in prop::collection::btree_set(0u64..40, 0..3),
             due in prop::collection::vec(any::<Index>(), 0..30),

@@ -225,7 +225,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_disk_that_is_away_is_gone_only_when_somebody_gave_it_up() {
+    fn offline_disk_is_gone_only_once_written_off() {
         use flags::{DECOMMISSIONED, LOST, NO_READ, NO_WRITE, STALE};
         for (flags, presence, emptied) in [
             (0, Presence::Here, false),
@@ -248,7 +248,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_new_block_is_apart_in_its_class_and_within_the_parity() {
+    fn new_block_needs_own_drive_matching_class_and_domain_within_parity() {
         let others = [Disk { storage_class: 3, ..disk("d", 0) }, disk("c", flags::DECOMMISSIONED)];
         let disks = numbered(["a", "a", "a", "b"].map(|domain| disk(domain, 0)).into_iter().chain(others));
         for (block_service, is_apart) in [(1, false), (3, false), (4, true), (5, false), (7, false)] {
@@ -258,7 +258,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn another_disk_that_is_lost_overtakes_a_look() {
+    fn newly_lost_or_decommissioned_disk_invalidates_a_scan() {
         use flags::{DECOMMISSIONED, LOST, STALE};
         let before = disks(&[DECOMMISSIONED | LOST, DECOMMISSIONED, 0]);
         for (now, overtaken) in [

@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn effort_grows_with_the_age_of_what_is_due() {
+    fn effort_grows_with_the_age_of_due_entries() {
         let mut lateness = Lateness::default();
         lateness.found(Some(second(0)), second(0));
         let at = |now| {
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn what_became_due_during_a_pause_is_no_reason_to_hurry_at_once() {
+    fn backlog_from_a_pause_does_not_raise_effort_immediately() {
         let mut lateness = Lateness::default();
         lateness.asked(second(0));
         lateness.stop();
@@ -228,7 +228,7 @@ mod tests {
 
     /// GC-10
     #[test]
-    fn it_keeps_up_with_a_steady_writer_or_says_that_it_does_not() {
+    fn collector_keeps_up_with_a_steady_writer_or_warns() {
         for rate in [1, 100, 1000, 4000, 10_000, 15_000] {
             let (latest, warns) = day_beside_writer(rate);
             assert!(latest < 300 && !warns, "{latest} s late at {rate} entries a second");
@@ -266,7 +266,7 @@ mod tests {
 
     /// GC-10
     #[test]
-    fn the_effort_that_a_steady_writer_needs_is_kept() {
+    fn effort_needed_for_a_steady_writer_is_retained() {
         for rate in [100, 1000, 4000, 10_000] {
             let (longest, afterwards) = hour_beside_writer(rate);
             assert!(longest <= 3 * INTERVAL.as_secs(), "{longest} s at {rate} entries a second");

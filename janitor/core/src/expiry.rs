@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shorter_time_waits_and_a_former_place_does_not_count() {
+    fn shortened_expiry_is_delayed_and_former_parent_is_ignored() {
         let [top, left, entered] =
             [1, 2, 3].map(|counter| InodeId::new(InodeType::Directory, ShardId(1), counter));
         let place = |directory: InodeId, owner: InodeId, was_in: Option<InodeId>| pb::DirectoryPlaces {

@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn each_export_has_one_janitor_and_moves_only_when_that_leaves() {
+    fn export_has_one_janitor_and_moves_only_when_it_leaves() {
         let before = assigned(&[1, 2, 3]);
         assert!((1..=3).all(|boot| before.contains(&boot)));
         for (before, after) in before.into_iter().zip(assigned(&[1, 2])) {
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_recent_deletion_is_watched_for_a_part_of_the_interval() {
+    fn recent_deletion_is_watched_for_part_of_the_interval() {
         for (interval, since_deletion, expected) in [(60, 5, 15), (60, 15, 2), (1, 0, 2), (86_400, 5, 60)] {
             let watched = watched_for(Duration::from_secs(interval), Duration::from_secs(since_deletion));
             assert_eq!(watched.as_secs(), expected, "{interval} s, {since_deletion} s");
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn an_export_follows_replaced_hosts_and_excludes_copies() {
+    fn export_survives_host_replacement_but_not_cluster_copy() {
         use pb::ExportOutcome::{Finished, Foreign};
         let mark = |store, birthmark| StoreBirthmark { store, birthmark };
         let owner = vec![mark(1, 10), mark(2, 20)];
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn only_removals_and_undeletions_hold_a_round_up() {
+    fn only_removals_and_undeletions_delay_a_round() {
         let cases = [
             ("removal", 5, 15, true),
             ("removal without history", 5, 10, true),

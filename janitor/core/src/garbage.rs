@@ -93,7 +93,7 @@ mod tests {
 
     /// BK-2.
     #[test]
-    fn garbage_is_shared_only_by_maps_that_have_backups() {
+    fn garbage_work_is_shared_only_if_the_map_has_backup_settings() {
         let member = |index: u32| pb::JanitorMember {
             boot: u64::from(index) + 1,
             upkeep_share: Some(Share::new(index, 2).into()),
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn the_chosen_janitor_gets_what_all_others_have_referred() {
+    fn referred_findings_of_all_janitors_are_combined() {
         let referred = |backups_wanted, marked: &[u8], is_unsure| {
             let marked = marked.iter().copied().map(ShardId).collect();
             Referred { backups_wanted, marked, is_unsure }

@@ -103,9 +103,9 @@ impl Dead {
     }
 
     fn was_made_below_top(self) -> bool {
-        let came_later =
+        let arrived_later =
             matches!(self.site, Site::MovedIn | Site::BelowMovedIn) && self.created_at < MOVED_AT;
-        self.site.is_below_top() && !came_later
+        self.site.is_below_top() && !arrived_later
     }
 }
 
@@ -120,7 +120,7 @@ fn dead() -> impl Strategy<Value = Dead> {
 proptest! {
     /// GC-17.
     #[test]
-    fn a_limit_takes_the_oldest_history_and_nothing_else(
+    fn history_limit_removes_only_the_oldest_history(
         all in prop::collection::vec(dead(), 0..60),
         instants in prop::collection::vec(1..NOW.0, 0..2),
         limit in 0..1500u64,
@@ -173,7 +173,7 @@ fn a_move_from_outside_is_remembered_while_there_is_a_limit() {
 
 /// GC-17.
 #[test]
-fn a_limit_that_was_handed_over_begins_then() {
+fn handed_over_limit_applies_from_the_handover_time() {
     let quotas = vec![Quota { history_bytes: Some(0), handed_at: 7, ..Quota::default() }];
     let retention = Some(Retention { quotas, ..Retention::default() });
     let mut places = places();
@@ -187,7 +187,7 @@ fn a_limit_that_was_handed_over_begins_then() {
 }
 
 #[test]
-fn a_locked_version_counts_and_cannot_be_taken() {
+fn locked_version_is_counted_but_not_removable() {
     let rule = places().rule(Site::Top.inode(), &[], GRACE);
     let mut history = HistoryTally::at(NOW);
     for (locked_until, may_go) in [(NOW.0, true), (NOW.0 + 1, false)] {

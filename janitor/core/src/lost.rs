@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_is_given_up_when_its_time_is_over_and_not_when_it_came_back() {
+    fn disk_is_written_off_after_timeout_unless_it_returned() {
         let mut watch = Watch::default();
         let limits = limits(10, 2);
         let look = |watch: &mut Watch, flags: &[u32], at: u64| {
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_saw_is_not_held_against_a_disk() {
+    fn unobserved_time_does_not_count_as_offline_time() {
         let mut watch = Watch::default();
         let limits = Limits { apart: Duration::from_secs(5), ..limits(10, 2) };
         let mut look =
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn when_too_many_are_away_none_is_given_up() {
+    fn no_disk_is_written_off_when_too_many_are_offline() {
         let mut watch = Watch::default();
         let flags = [LOST, LOST, STALE, 0, 0, 0, 0];
         watch.look(&disks(&flags), &ids([]), &limits(10, 2), Time(SECOND));
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn every_disk_that_is_away_has_an_outlook() {
+    fn every_offline_disk_has_a_repair_outlook() {
         use pb::RepairHold::{Manual, None as Begins, TooMany};
         let mut watch = Watch::default();
         let mut look = |flags: &[u32], limits: Limits, at: u64| -> Vec<(u64, u64, pb::RepairHold)> {
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_that_is_away_counts_as_one_whatever_its_disks() {
+    fn offline_host_counts_as_one_failure() {
         let (there, away): (&[u32], &[u32]) = (&[0; 4], &[STALE; 4]);
         let gone: &[u32] = &[STALE | DECOMMISSIONED; 4];
         assert!(given_up(&[away, there, there], &[]));
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_cluster_may_lose_a_share() {
+    fn write_off_limit_scales_with_cluster_size() {
         let limits = Limits::default();
         assert_eq!([6, 100, 1000, 0].map(|disks| limits.allowed(disks)), [2, 2, 20, 2]);
         assert_eq!([3, 99, 100, 0].map(|hosts| limits.allowed_hosts(hosts)), [1, 1, 2, 1]);
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_is_a_machine_of_a_failure_domain() {
+    fn hosts_are_grouped_by_machine_and_failure_domain() {
         let info = |address: &str| eggs_proto::pb::BlockServiceInfo {
             address: address.to_owned(),
             ..Default::default()
@@ -329,7 +329,7 @@ mod tests {
     proptest! {
         /// JA-4, for any sequence of disks going offline and coming back.
         #[test]
-        fn never_too_soon_nor_too_many(
+        fn disks_are_never_written_off_early_or_above_the_limit(
             looks in prop::collection::vec((prop::collection::vec(0u32..32, 9), 0u64..8, 0u64..3), 1..40),
             after in 1u64..20, max in 0u32..4, apart in 2u64..9, per_host in 1usize..5,
         ) {

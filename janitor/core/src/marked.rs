@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_dead_versions_only_the_last_is_restriped_and_only_for_its_borrowers() {
+    fn dead_version_is_restriped_only_if_last_and_borrowed_from() {
         // Identity, dead, lent.
         let marks = [(7, true, true), (8, false, false), (7, true, true), (9, true, true), (9, true, false)];
         let mark =

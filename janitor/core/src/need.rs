@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn lost_blocks_are_rebuilt_those_of_drained_disks_copied_and_those_away_left() {
+    fn lost_blocks_are_rebuilt_drained_ones_copied_and_offline_ones_kept() {
         let disks = disks(&[0, DECOMMISSIONED, STALE, DECOMMISSIONED | LOST, 0, 0]);
         let need = Need::of(&span(3, 3), &disks, &BTreeSet::new());
         assert_eq!((&need.rebuild[..], &need.copy[..], &need.away[..]), (&[3][..], &[1][..], &[2][..]));
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn what_there_is_no_room_for_together_is_replaced_step_by_step() {
+    fn replacement_falls_back_to_smaller_sets_of_blocks() {
         let need = Need { rebuild: vec![3, 5], copy: vec![0], ..Need::default() };
         assert_eq!(need.steps(false), [vec![3, 5, 0], vec![3, 5], vec![3], vec![5], vec![0]]);
         assert_eq!(need.steps(true), [[0]]);
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn what_leaves_a_full_disk_is_copied_and_nothing_else_is_touched() {
+    fn leaving_a_full_disk_copies_only_its_blocks() {
         let need = Need::to_leave(&span(2, 1), &disks(&[0, 0, STALE]), BlockServiceId(2));
         assert_eq!((&need.copy[..], &need.rebuild[..], &need.away[..]), (&[1][..], &[][..], &[2][..]));
         let need = Need::to_leave(&span(2, 1), &disks(&[0, STALE, 0]), BlockServiceId(2));
@@ -194,7 +194,7 @@ mod tests {
         /// JA-1, JA-3: every block is in at most one list, and a span is lost exactly if it misses more
         /// blocks than its parity.
         #[test]
-        fn every_block_is_judged_once(data in 1u32..17, parity in 0u32..17, bits in prop::collection::vec(0u32..32, 32)) {
+        fn every_block_is_classified_once(data in 1u32..17, parity in 0u32..17, bits in prop::collection::vec(0u32..32, 32)) {
             let span = span(data, parity);
             let disks = disks(&bits);
             let need = Need::of(&span, &disks, &BTreeSet::new());

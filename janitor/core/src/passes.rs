@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_improved_is_never_listed() {
+    fn shapes_that_cannot_be_improved_are_never_listed() {
         let growing = |second| counts(&[(&[2, 2, 2], 1_000_000 + second), (&[], 5)]);
         assert_eq!(passes(|second| (growing(second), hosts(&[0, 0, 0])), false), []);
         let away = |second| (counts(&[(&[2, 2, 2], 9), (&[3, 3], 1 + second)]), hosts(&[0, 0, STALE]));
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn what_only_may_be_improved_is_listed_once() {
+    fn possibly_improvable_shape_is_listed_once() {
         let closed = |second| (counts(&[(&[2, 2, 2], 1 + second)]), hosts(&[0, 0, 0, NO_WRITE]));
         assert_eq!(passes(closed, false), [(0, 2)]);
     }

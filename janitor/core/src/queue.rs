@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn a_span_that_became_more_urgent_is_there_once() {
+    fn updating_urgency_does_not_duplicate_a_span() {
         let mut queue = Queue::default();
         queue.offer(key(1), urgency(2, false));
         queue.offer(key(1), urgency(0, false));
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn what_there_was_no_room_for_comes_after_what_there_may_be_room_for() {
+    fn spans_without_free_space_are_deprioritized() {
         let mut queue = Queue::default();
         queue.offer(key(1), Urgency { no_room: true, ..urgency(0, false) });
         queue.offer(key(2), urgency(3, true));
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn that_there_was_no_room_is_forgotten_when_other_disks_take_blocks() {
+    fn no_room_set_is_cleared_when_writable_disks_change() {
         let mut no_room = NoRoom::new(2);
         let disk = |flags| disk("a", flags);
         no_room.look(&numbered([disk(0), disk(NO_WRITE)]));
@@ -213,7 +213,7 @@ mod tests {
         /// JA-2, JA-5: the queue keeps the most urgent of the offered spans in order, and counts the evicted
         /// ones.
         #[test]
-        fn the_most_urgent_stay(offers in prop::collection::vec((-2i32..4, any::<bool>()), 0..200), max in 1usize..50) {
+        fn full_queue_keeps_the_most_urgent_spans(offers in prop::collection::vec((-2i32..4, any::<bool>()), 0..200), max in 1usize..50) {
             let mut queue = Queue::new(max);
             let mut all = Vec::new();
             let mut waiting = BTreeSet::new();

@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_even_or_not_to_be_touched_stays() {
+    fn no_plan_if_balanced_or_no_disk_accepts_blocks() {
         assert_eq!(plan(&disks(&[(600, 0), (620, 0), (580, 0)])), None);
         assert_eq!(plan(&disks(&[(600, 0), (600, 0), (0, LOST)])), None);
         assert_eq!(plan(&disks(&[(600, 0), (600, 0), (0, DECOMMISSIONED)])), None);
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_only_disk_is_left_alone_and_says_nothing_of_how_full_its_class_is() {
+    fn read_only_disk_is_excluded_from_rebalancing_and_the_mean() {
         let read_only = Disk { read_only: true, ..disk("a", 0) };
         let read_only = Disk { capacity_bytes: 1_000_000, available_bytes: 0, ..read_only };
         let with = |filled: &[(u64, u32)]| -> Disks {
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn what_moves_comes_no_closer_to_the_rest_of_its_span() {
+    fn moves_never_crowd_a_span_further() {
         let disks = numbered(["a", "a", "b", "b", "c"].map(|domain| disk(domain, 0)));
         let can = |holding: &[u64], from: u64, to: &[u64]| {
             let to: Vec<BlockServiceId> = to.iter().copied().map(BlockServiceId).collect();
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn janitors_together_move_what_a_plan_asks_for_and_list_little_more() {
+    fn janitors_together_move_the_planned_bytes_with_little_listing() {
         let plan = to_fourth(60_000);
         for count in [1, 3, 6] {
             let mut cursors = vec![Cursor::default(); count as usize];
@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_on_which_nothing_can_move_is_listed_once_and_in_parts() {
+    fn disk_without_movable_spans_is_listed_once_in_batches() {
         let plan = to_fourth(60_000);
         let mut cursor = Cursor::default();
         let files = 40_000;
@@ -402,7 +402,7 @@ mod tests {
     proptest! {
         /// JA-7: executing plans terminates, and no plan makes a target disk fuller than the source.
         #[test]
-        fn it_comes_to_rest(mut filled in prop::collection::vec(0u64..=1000, 2..12)) {
+        fn rebalancing_terminates(mut filled in prop::collection::vec(0u64..=1000, 2..12)) {
             for _ in 0..200 {
                 let all: Vec<(u64, u32)> = filled.iter().map(|&filled| (filled, 0)).collect();
                 let Some(plan) = plan(&disks(&all)) else { return Ok(()) };

@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn one_round_follows_hosts_that_come_one_after_the_other() {
+    fn hosts_joining_in_quick_succession_trigger_one_round() {
         let hosts = |second| vec![0; 1 + usize::from(second >= 50) + usize::from(second >= 53)];
         assert_eq!(begins(hosts, 0..0), [0, 58, 178]);
     }
@@ -151,12 +151,12 @@ mod tests {
     }
 
     #[test]
-    fn a_round_that_has_left_something_out_is_repeated() {
+    fn incomplete_round_is_repeated() {
         assert_eq!(begins(|_| vec![0], 10..70), [0, 80]);
     }
 
     #[test]
-    fn one_round_follows_the_repairs_that_crowded_spans_gave_way_to() {
+    fn postponed_spans_get_one_round_after_repairs_end() {
         let mut rounds = Rounds::new(Duration::from_secs(100));
         assert!(!rounds.resume(false));
         rounds.postpone();
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_round_is_owed_from_the_silence_of_a_host_until_it_has_ended() {
+    fn round_is_outstanding_from_host_outage_until_it_completes() {
         let mut rounds = Rounds::new(Duration::from_secs(100));
         let at = Duration::from_secs;
         let hosts = |flags| [(BlockServiceId(1), disk("a", flags))].into_iter().collect();

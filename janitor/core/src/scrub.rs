@@ -104,7 +104,7 @@ mod tests {
     const SECOND: u64 = 1_000_000_000;
 
     #[test]
-    fn files_of_other_shares_are_checked_when_they_are_overdue_and_the_own_ones_are_not() {
+    fn janitor_checks_overdue_files_of_other_shares_unless_behind() {
         let period = Duration::from_secs(100);
         let share = Share::new(0, 2);
         let check = |round: &mut Round, own: bool, age: u64| {
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_due_at_most_half_a_period_after_it_was_found_right_or_made() {
+    fn file_is_due_within_half_a_period_of_verification_or_creation() {
         let period = Duration::from_secs(100);
         let at = |seconds: u64| Time(seconds * SECOND);
         assert!(!due(at(1000), at(500), period, at(1049)));
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn rounds_remember_the_oldest() {
+    fn round_tracks_the_oldest_verification_time() {
         let mut round = Round::default();
         [7, 3, 9].into_iter().for_each(|at| round.pass(Time(at)));
         assert_eq!((round.files, round.oldest), (3, Time(3)));
@@ -159,7 +159,7 @@ mod tests {
     proptest! {
         /// A round at the computed pace takes at most two fifths of the period.
         #[test]
-        fn a_round_is_fast_enough(stored in 0u64..u64::MAX / 4, seconds in 10u64..100_000_000) {
+        fn round_takes_at_most_two_fifths_of_the_period(stored in 0u64..u64::MAX / 4, seconds in 10u64..100_000_000) {
             let pace = pace(stored, Duration::from_secs(seconds));
             let round_ms = u128::from(stored) * 1000 / u128::from(pace);
             prop_assert!(round_ms <= u128::from(seconds) * 1000 * 2 / 5 + 2000 + u128::from(seconds));

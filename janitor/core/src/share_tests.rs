@@ -43,14 +43,14 @@ fn one_directory_and_one_long_file_are_divided_evenly() {
 }
 
 #[test]
-fn many_janitors_divide_the_shards_too() {
+fn many_janitors_also_divide_the_shards() {
     assert_even(40, |share, counter| share.has(InodeId(listed(counter as u8, counter, 1).file)));
     let listings: usize = shares(40).map(|share| share.shards().count()).sum();
     assert_eq!(listings, 256 * JANITORS_PER_SHARD_MAX as usize);
 }
 
 #[test]
-fn a_janitor_has_what_the_map_gives_it() {
+fn share_is_read_from_the_cluster_map() {
     let mut janitor = pb::JanitorInfo { boot: 7, alive: true, ..Default::default() };
     let of = |janitor: &pb::JanitorInfo, boot| {
         Share::of(&pb::ClusterMapReply { janitor: Some(janitor.clone()), ..Default::default() }, boot)
@@ -158,7 +158,7 @@ fn each_shard_and_each_tiered_file_has_one_janitor() {
 }
 
 #[test]
-fn the_chosen_janitor_does_all_upkeep_unless_the_registry_divides_it() {
+fn chosen_janitor_does_all_maintenance_unless_registry_divides_it() {
     let of = |upkeep_share: Option<pb::JanitorShare>| {
         let share = Some(pb::JanitorShare { index: 1, count: 2 });
         let members = vec![pb::JanitorMember { boot: 8, share, upkeep_share, ..Default::default() }];
@@ -171,7 +171,7 @@ fn the_chosen_janitor_does_all_upkeep_unless_the_registry_divides_it() {
 }
 
 #[test]
-fn a_slow_janitor_wants_relief_until_the_repair_ends_or_its_time_is_over() {
+fn slow_janitor_declines_a_share_until_repair_ends_or_timeout() {
     let mut headway = Headway::default();
     let now = Time(1);
     headway.fell_behind(now);

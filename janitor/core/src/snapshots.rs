@@ -70,7 +70,7 @@ mod tests {
     const REACH: Duration = Duration::from_secs(60);
 
     #[test]
-    fn days_are_called_by_their_date() {
+    fn days_are_formatted_as_dates() {
         let days = [(0, "1970-01-01"), (59, "1970-03-01"), (19_675, "2023-11-14"), (19_782, "2024-02-29")];
         for (days, text) in days {
             assert_eq!(date(days), text);
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_snapshot_of_a_policy_has_what_was_there_when_it_was_set() {
+    fn first_snapshot_of_a_policy_uses_the_current_time() {
         for now in [NOW, Time(19_675 * DAY + 61_000_000_000)] {
             for word in [Word::Daily, Word::Weekly] {
                 assert_eq!(due(InodeId::ROOT, word, 7, now, REACH).unwrap().instant, now.0, "{word:?}");

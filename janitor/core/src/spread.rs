@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn blocks_too_near_each_other_are_seen() {
+    fn blocks_sharing_a_disk_or_domain_are_detected() {
         let disks = disks(&[("a", 0), ("b", 0), ("b", 0)]);
         let shared = |on: &[u64]| shared(span(on).blocks.as_ref().unwrap(), |id| domain_of(&disks, id));
         assert_eq!(shared(&[1, 2]), None);
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_domain_that_is_not_used_takes_a_block_and_then_they_are_evened_out() {
+    fn blocks_move_to_unused_domains_and_are_evened_out() {
         let one = [("a", 0); 6];
         let grown = disks(&[&one[..], &[("b", 0), ("b", 0), ("c", 0)]].concat());
         assert_eq!(steps(&span(&[1, 2, 3, 4, 5, 6]), &disks(&one)), None, "a laptop is what it is");
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_to_be_repaired_or_away_is_not_moved_nor_moved_to_what_takes_nothing() {
+    fn degraded_spans_and_unsuitable_targets_are_skipped() {
         let at = |flags: u32| disks(&[("a", 0), ("a", flags), ("b", 0)]);
         assert!(steps(&span(&[1, 2]), &at(0)).is_some() && steps(&span(&[1, 2]), &at(NO_WRITE)).is_some());
         for flags in [STALE, LOST, DECOMMISSIONED, DECOMMISSIONED | STALE] {
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_found_is_counted() {
+    fn tally_counts_crowded_and_exposed_spans() {
         let disks = disks(&[("a", 0), ("a", 0), ("b", 0), ("c", STALE)]);
         let mut tally = Tally::default();
         let without_parity = pb::Blocks { data: 2, parity: 0, ..span(&[1, 2]).blocks.unwrap() };
@@ -289,7 +289,7 @@ mod tests {
         /// JA-9: a shape agrees with the span itself on whether the span can move, and on which failures it
         /// survives.
         #[test]
-        fn a_shape_says_what_the_span_does(
+        fn shape_predicts_movability_and_fault_tolerance(
             domains in prop::collection::vec((0u8..5, prop::bool::weighted(0.1)), 12),
             on in prop::sample::subsequence((1u64..=12).collect::<Vec<_>>(), 1..9),
             parity in 0u32..8,
@@ -315,7 +315,7 @@ mod tests {
         /// JA-8: wherever the shard puts the block, fewer pairs share a domain or a disk, and neither count
         /// rises. At the end, no domain with free space has two blocks fewer than another.
         #[test]
-        fn every_move_makes_it_better_and_it_comes_to_rest(
+        fn every_move_improves_spread_and_spreading_terminates(
             domains in prop::collection::vec((0u8..6, any::<bool>()), 1..20),
             on in prop::collection::vec(0usize..20, 1..10),
             mut choices: u64,

@@ -134,7 +134,7 @@ mod tests {
     const SECOND: u64 = 1_000_000_000;
 
     #[test]
-    fn repair_yields_only_to_users_who_ask_for_much() {
+    fn repair_yields_only_to_heavy_user_traffic() {
         for (users_mb, upkeep_mb, expected) in
             [(0, 0, false), (2, 0, false), (20, 0, true), (20, 100, true), (20, 1000, false)]
         {
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_block_larger_than_a_seconds_bytes_gets_through_and_is_paid_for() {
+    fn oversized_request_is_admitted_and_charged_afterwards() {
         let mut throttle = Throttle::new(1000);
         assert_eq!(throttle.take(10_000, Time(100 * SECOND)), Duration::ZERO);
         assert_eq!(throttle.take(1, Time(100 * SECOND)), Duration::from_secs(9));
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_share_of_the_time() {
+    fn pause_limits_the_share_of_disk_time() {
         assert_eq!(rest_after(Duration::from_secs(1), 50), Duration::from_secs(1));
         assert_eq!(rest_after(Duration::from_secs(1), 20), Duration::from_secs(4));
         assert_eq!(rest_after(Duration::from_secs(1), 100), Duration::ZERO);
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rate_forgets() {
+    fn rate_decays_without_progress() {
         let mut rate = Rate::new(Time(0));
         for second in 1..=100 {
             rate.add(1000, Time(second * SECOND));
@@ -192,7 +192,7 @@ mod tests {
         /// JA-6: the bytes started in any period are at most what the rate allows for it, plus a burst and
         /// the last request.
         #[test]
-        fn never_more_than_the_rate_allows(
+        fn throttle_never_exceeds_the_rate(
             takes in prop::collection::vec((1u64..5000, 0u64..3 * SECOND), 1..60), rate in 1u64..10_000,
         ) {
             let mut throttle = Throttle::new(rate);

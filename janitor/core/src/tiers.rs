@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn the_budget_lasts_a_day() {
+    fn daily_budget_resets_the_next_day() {
         let mut spent = Spent::default();
         let span = span(1000, false);
         let now = Time(1);

@@ -200,12 +200,12 @@ mod tests {
     }
 
     #[test]
-    fn nothing_counts_as_propagated_that_has_not_reached_the_root() {
+    fn inodes_stay_unpropagated_until_the_root_is_reached() {
         assert_eq!(run(5..=5, |inode| inode - 1, 2), ["TellTotals"; 3]);
     }
 
     #[test]
-    fn a_round_vouches_only_for_its_own_share() {
+    fn round_reports_progress_only_for_its_own_share() {
         let map = |totals_current_to| pb::ClusterMapReply {
             janitor: Some(pb::JanitorInfo { totals_current_to, ..Default::default() }),
             ..Default::default()
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn reports_that_lead_in_a_circle_end() {
+    fn climb_terminates_when_reports_form_a_cycle() {
         assert_eq!(run(1..=1, |inode| 3 - inode, 0), ["TellTotals", "TellTotals", "Told"]);
     }
 }

@@ -1,16 +1,16 @@
 //! Keeps a cluster that runs from an image of this cluster's machines out of an export's bucket. Unlike a
 //! copy, an image has the same store fingerprints.
 //!
-//! The bucket stores the latest [leader epoch](eggs_proto::reigns) in a directory marker, which programs do
+//! The bucket stores the latest [leader epoch](eggs_proto::leader_epochs) in a directory marker, which programs do
 //! not mistake for a file.
 
 use eggs_cloud::{Bucket, ErrorKind, Metadata};
 use eggs_proto::names::EXPORT_OWNER;
-use eggs_proto::{pb, reigns};
+use eggs_proto::{leader_epochs, pb};
 
 use super::ExportRoundError;
 
-const REIGN: &str = "reign";
+const LEADER_EPOCH: &str = "reign";
 
 /// Stores the last leader epoch of `known` in the bucket, unless another cluster has written there. An export
 /// without an owner was just added or restored, and takes the bucket over.
@@ -22,11 +22,11 @@ pub(super) async fn mark(
     let Some(&last) = known.last() else { return Ok(()) };
     let key = format!("{EXPORT_OWNER}/");
     let found = unless_refused(bucket.head(&key).await)?;
-    let noted = found.and_then(|found| reigns::parse(found.metadata.get(REIGN)?));
-    if !export.owner.is_empty() && noted.is_some_and(|noted| !reigns::is_known(noted, known)) {
+    let noted = found.and_then(|found| leader_epochs::parse(found.metadata.get(LEADER_EPOCH)?));
+    if !export.owner.is_empty() && noted.is_some_and(|noted| !leader_epochs::is_known(noted, known)) {
         return Err(ExportRoundError::Foreign);
     }
-    let metadata = Metadata::from([(REIGN.to_owned(), reigns::text(last))]);
+    let metadata = Metadata::from([(LEADER_EPOCH.to_owned(), leader_epochs::text(last))]);
     unless_refused(bucket.put(&key, Vec::new(), &metadata).await)
 }
 

@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::sync::atomic::Ordering;
 
-use eggs_janitor_core::lap::{InFlightLimits, Lap, Standings};
+use eggs_janitor_core::straggler::{InFlightLimits, Lap, Standings};
 
 use super::{POLL_INTERVAL, RepairRound};
 use crate::context::JanitorContext;

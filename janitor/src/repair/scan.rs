@@ -354,7 +354,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shard_that_is_silent_is_asked_once_and_the_others_all_the_same() {
+    fn unresponsive_shard_is_queried_once_and_others_continue() {
         let mut unanswered = ShardFailures::default();
         let silent = || ClientError::Unreachable { tried: "s:1".to_owned(), after: Duration::ZERO };
         let mut asked = Vec::new();
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn a_span_whose_disks_are_away_may_be_written() {
+    fn written_state_is_unknown_while_disks_are_offline() {
         use BlockVerdict::{Missing, Right};
         let away = || BlockVerdict::Unknown(String::new());
         assert_eq!(is_written(&[Right, Missing, Right], 2), Some(true));
@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn reports_of_disks_that_are_away_wait_for_them() {
+    fn reports_for_offline_disks_are_kept() {
         let disk = |flags| Disk::of(&pb::BlockServiceInfo { flags, ..Default::default() });
         let disks: Disks =
             (1..).map(BlockServiceId).zip([0, STALE, STALE | DECOMMISSIONED].map(disk)).collect();

@@ -11,7 +11,7 @@ use eggs_janitor_core::rebalance::can_move;
 use eggs_janitor_core::spread::step;
 use eggs_janitor_core::tiers::{returns_to_disks, storage_on_return};
 use eggs_janitor_core::{Need, Share, SpanKey};
-use eggs_proto::limits::{BLOCKS_PER_SPAN_MAX, LEVEL_NEEDS};
+use eggs_proto::limits::{BLOCKS_PER_SPAN_MAX, LEVEL_0_4_0};
 use eggs_proto::{BlockId, BlockServiceId, InodeId, pb};
 
 use crate::claims::RecentClaims;
@@ -62,7 +62,7 @@ pub(crate) async fn fix(
     claims: &RecentClaims,
 ) -> Result<SpanRepairResult, ClientError> {
     let disks = context.disks();
-    let may_return = context.map.get().level >= LEVEL_NEEDS;
+    let may_return = context.map.get().level >= LEVEL_0_4_0;
     let mut returning = None;
     let wanted = |span: &Span| {
         let need = Need::of(span, &disks, bad);
@@ -485,7 +485,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_span_that_has_lost_too_much_is_not_waited_for() {
+    async fn timeout_means_unreadable_only_for_a_lost_span() {
         let moment = Duration::from_millis(1);
         let silent = within(moment, std::future::pending::<Result<(), ClientError>>()).await;
         let lost = ClientError::DataLost {

@@ -60,7 +60,7 @@ impl DiskRepairTally {
                 (self.failed, self.trouble) = (self.failed + 1, trouble.clone());
             }
             UnrepairedReason::Failed(trouble) => {
-                (self.failed, self.trouble) = (self.failed + 1, trouble.clone())
+                (self.failed, self.trouble) = (self.failed + 1, trouble.clone());
             }
         }
     }
@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_stands_still_when_only_what_is_lost_or_has_no_room_is_left() {
+    fn repair_is_stalled_when_only_lost_or_unplaceable_spans_remain() {
         let mut tally = DiskRepairTally { left: 4, bytes_left: 400, done: 7, ..DiskRepairTally::default() };
         tally.not_done(100, &UnrepairedReason::Lost);
         tally.not_done(100, &UnrepairedReason::NoRoom("too few disks".to_owned()));
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn the_total_stays_while_a_new_round_counts_again() {
+    fn total_is_kept_while_a_new_round_recounts() {
         let mut first = DiskRepairTally { bytes_done: 100, bytes_left: 900, ..DiskRepairTally::default() };
         assert!(!first.for_next_round().was_counted, "its search was cut short");
         first.end_count();

@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn only_daemons_read_the_log_of_the_shard_that_they_ask_and_with_a_believable_cut() {
+    fn read_log_requires_daemon_matching_shard_and_plausible_cut() {
         let read = |groups: &[u32], cut| {
             let groups = groups.iter().map(|&group| pb::LogCursor { group, ..Default::default() }).collect();
             Op::ReadLog(pb::ReadLog { groups, cut, ..Default::default() })
@@ -109,7 +109,7 @@ mod tests {
 
     /// WI-9: a request that is refused here is never proposed.
     #[test]
-    fn a_closed_cluster_asks_for_a_role_and_an_open_one_for_the_secret() {
+    fn closed_cluster_requires_role_and_open_cluster_requires_secret() {
         let known = |role| Caller::known("ann", role);
         let purge = || write(WriteOp::Purge(pb::Purge::default()));
         let collect = || write(WriteOp::Collect(pb::Collect::default()));

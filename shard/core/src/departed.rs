@@ -9,7 +9,7 @@ use bytes::Bytes;
 use eggs_machine::table::after;
 use eggs_machine::{ByRef, Row, Table, TableError};
 use eggs_proto::access::Role;
-use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::limits::LEVEL_0_4_0;
 use eggs_proto::pb::shard_reply::Result as Reply;
 use eggs_proto::pb::shard_request::Op;
 use eggs_proto::{InodeId, ServiceError, ShardError, ShardId, Time, pb};
@@ -112,7 +112,7 @@ impl<T: Table + ?Sized> Filtered<'_, T> {
         }
         let areas = areas::of(&self.view, InodeId(edge.target))?.unwrap_or(edge.target_areas);
         // Below this level, no check records which areas the targets on other shards are in.
-        let is_hidden = !rights.covers(&areas) && read_meta(&self.view)?.level >= LEVEL_NEEDS;
+        let is_hidden = !rights.covers(&areas) && read_meta(&self.view)?.level >= LEVEL_0_4_0;
         Ok(is_hidden.then_some(died_at))
     }
 

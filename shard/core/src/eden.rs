@@ -2,7 +2,7 @@
 //! span.
 
 use eggs_machine::{Table, TableError};
-use eggs_proto::limits::{CLASS_EMPTY, EDEN_DEADLINE, LEVEL_NEEDS, LEVEL_PLACEHOLDERS, NOTE_BYTES_MAX};
+use eggs_proto::limits::{CLASS_EMPTY, EDEN_DEADLINE, LEVEL_0_4_0, LEVEL_PLACEHOLDERS, NOTE_BYTES_MAX};
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, pb};
 
 use crate::block_index;
@@ -90,7 +90,7 @@ impl ApplyContext<'_, '_> {
 
     /// Adds to a file's hole count, if the level guarantees that all replicas count holes.
     pub fn count_holes(&self, row: &mut pb::EdenRow, bytes: u64) {
-        if self.meta().level >= LEVEL_NEEDS {
+        if self.meta().level >= LEVEL_0_4_0 {
             row.hole_bytes = row.hole_bytes.saturating_add(bytes);
         }
     }

@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_a_client_adds_is_refused() {
+    fn only_client_writes_that_add_data_are_refused() {
         let passes = |ops: &[&Op], authorized, is_full| {
             let ops = ops.iter().map(|&op| pb::WriteOp { op: Some(op.clone()) }).collect();
             check_room(

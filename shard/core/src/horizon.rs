@@ -9,7 +9,7 @@
 //! stop at the first one that must wait, and the search for writers never reads them.
 
 use eggs_machine::TableError;
-use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::limits::LEVEL_0_4_0;
 use eggs_proto::{InodeId, InodeType, ShardId, pb};
 
 use crate::context::ApplyContext;
@@ -37,7 +37,7 @@ impl GarbageWait {
         horizon: Option<pb::GarbageHorizon>,
     ) -> GarbageWait {
         let expired_by =
-            if meta.level < LEVEL_NEEDS { u64::MAX } else { row.expired_at.max(meta.expiries_since) };
+            if meta.level < LEVEL_0_4_0 { u64::MAX } else { row.expired_at.max(meta.expiries_since) };
         match horizon {
             Some(horizon) if expired_by > horizon.disks => GarbageWait::All,
             Some(horizon) if expired_by > horizon.buckets => GarbageWait::Objects,
@@ -59,7 +59,7 @@ pub(crate) fn first_deferred_key() -> Vec<u8> {
 impl ApplyContext<'_, '_> {
     /// Returns whether garbage has expiry times and can be deferred.
     pub fn has_horizon(&self) -> bool {
-        self.meta().level >= LEVEL_NEEDS
+        self.meta().level >= LEVEL_0_4_0
     }
 
     /// Stores a file whose blocks become garbage now. This is the only place that creates an expired row, and

@@ -5,7 +5,7 @@
 //! are kept.
 
 use eggs_machine::TableError;
-use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::limits::LEVEL_0_4_0;
 use eggs_proto::properties::{self, Permissions, Xattrs};
 use eggs_proto::{InodeId, pb, xattrs};
 
@@ -20,7 +20,7 @@ impl ApplyContext<'_, '_> {
         attributes: &mut pb::NewAttributes,
         more: &mut pb::MoreAttributes,
     ) -> Result<(), TableError> {
-        if self.meta().level < LEVEL_NEEDS || replaced.shard() != self.shard {
+        if self.meta().level < LEVEL_0_4_0 || replaced.shard() != self.shard {
             return Ok(());
         }
         match more.inheritance() {

@@ -2,7 +2,7 @@
 //! below level 5.
 
 use eggs_machine::{Table as _, TableError};
-use eggs_proto::limits::{BATCH_OPS_MAX, LEVEL_DRIVES};
+use eggs_proto::limits::{BATCH_OPS_MAX, LEVEL_0_5_0};
 use eggs_proto::{InodeId, ServiceError as _, ShardError, Time, pb};
 
 use crate::context::ApplyContext;
@@ -16,7 +16,7 @@ const DROPPED_MAX: usize = 1024;
 impl ApplyContext<'_, '_> {
     fn has_key_state(&self, directory: InodeId, target: u64) -> bool {
         let target = InodeId(target);
-        self.meta().level >= LEVEL_DRIVES
+        self.meta().level >= LEVEL_0_5_0
             && !directory.is_anchor()
             && (target.is_file() || target.is_directory())
     }
@@ -24,7 +24,7 @@ impl ApplyContext<'_, '_> {
     /// Returns the key state of a new living edge.
     pub fn key_state_at_birth(&self, directory: InodeId, row: &pb::EdgeRow) -> Option<pb::KeyState> {
         let has_arrived = if directory.is_anchor() {
-            self.meta().level >= LEVEL_DRIVES
+            self.meta().level >= LEVEL_0_5_0
         } else {
             row.came_from.is_some() && self.has_key_state(directory, row.target)
         };

@@ -11,7 +11,7 @@ use std::mem::take;
 
 use eggs_machine::{ByRef, Table, TableError};
 use eggs_proto::limits::{
-    LEVEL, LEVEL_AREAS, LEVEL_DRIVES, LEVEL_LOANS, LEVEL_NEEDS, LEVEL_PAST, LEVEL_PLACEHOLDERS, LEVEL_TIERS,
+    LEVEL, LEVEL_0_4_0, LEVEL_0_5_0, LEVEL_AREAS, LEVEL_LOANS, LEVEL_PAST, LEVEL_PLACEHOLDERS, LEVEL_TIERS,
     LEVEL_TOTALS,
 };
 use eggs_proto::pb;
@@ -84,21 +84,21 @@ fn above(level: u32) -> impl Iterator<Item = StripFn> {
         (LEVEL_TIERS, take_tiers),
         (LEVEL_TOTALS, take_totals),
         (LEVEL_AREAS, take_areas),
-        (LEVEL_NEEDS, take_handovers),
-        (LEVEL_NEEDS, take_uses),
-        (LEVEL_NEEDS, take_unpublished),
-        (LEVEL_NEEDS, take_archive),
-        (LEVEL_NEEDS, take_locked),
-        (LEVEL_NEEDS, take_lifetimes),
-        (LEVEL_NEEDS, take_inheritance),
-        (LEVEL_NEEDS, take_return_to_disks),
-        (LEVEL_NEEDS, take_reserved_places),
-        (LEVEL_NEEDS, take_further_limits),
-        (LEVEL_NEEDS, take_checks),
-        (LEVEL_NEEDS, take_versions),
-        (LEVEL_DRIVES, take_fitting),
-        (LEVEL_DRIVES, take_key_states),
-        (LEVEL_DRIVES, take_spans_aside),
+        (LEVEL_0_4_0, take_handovers),
+        (LEVEL_0_4_0, take_uses),
+        (LEVEL_0_4_0, take_unpublished),
+        (LEVEL_0_4_0, take_archive),
+        (LEVEL_0_4_0, take_locked),
+        (LEVEL_0_4_0, take_lifetimes),
+        (LEVEL_0_4_0, take_inheritance),
+        (LEVEL_0_4_0, take_return_to_disks),
+        (LEVEL_0_4_0, take_reserved_places),
+        (LEVEL_0_4_0, take_further_limits),
+        (LEVEL_0_4_0, take_checks),
+        (LEVEL_0_4_0, take_versions),
+        (LEVEL_0_5_0, take_fitting),
+        (LEVEL_0_5_0, take_key_states),
+        (LEVEL_0_5_0, take_spans_aside),
     ];
     STEPS.into_iter().filter(move |(since, _)| level < *since).map(|(_, take)| take)
 }

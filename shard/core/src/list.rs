@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use eggs_machine::table::{after, prefix_end};
 use eggs_machine::{Row, Table, TableError};
-use eggs_proto::limits::{LEVEL_NEEDS, LISTED_NAMES_MAX, NAME_BYTES_MAX};
+use eggs_proto::limits::{LEVEL_0_4_0, LISTED_NAMES_MAX, NAME_BYTES_MAX};
 use eggs_proto::{InodeId, Message, ServiceError, ShardError, ShardId, Time, pb};
 
 use crate::context::{OpError, local_directory, read_meta};
@@ -67,7 +67,7 @@ pub(crate) fn list(shard: ShardId, view: &dyn Table, op: &pb::List) -> Result<pb
     }
     op.only.as_ref().map_or(Ok(()), check_names)?;
     // A 0.3.0 host would reply in the opposite order.
-    if op.newest_first && read_meta(view)?.level < LEVEL_NEEDS {
+    if op.newest_first && read_meta(view)?.level < LEVEL_0_4_0 {
         let what = "listing versions must wait until all hosts have the new version";
         return Err(ShardError::UnsupportedVersion.with(what).into());
     }
@@ -590,7 +590,7 @@ mod tests {
     }
 
     #[test]
-    fn names_with_many_versions_are_sought() {
+    fn names_with_many_versions_use_seeks() {
         let (pages, rows) = reads(&[300; 400]);
         assert!(pages < 410 && rows < 600, "{pages} pages, {rows} rows");
     }
@@ -608,7 +608,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_of_very_many_versions_are_found_in_few_rows() {
+    fn newest_first_reads_few_rows_despite_many_versions() {
         const VERSIONS: u64 = 100_000;
         let directory = InodeId::ROOT;
         let died_at = |version: u64| (1 << 60) + version * version;
@@ -616,7 +616,7 @@ mod tests {
         let mut changes: Vec<_> = keys.map(|key| (Bytes::from(key), Some(Bytes::new()))).collect();
         let row = pb::DirectoryRow { owner: directory.0, ..Default::default() };
         changes.push((schema::directory_key(directory).into(), Some(row.encode_to_vec().into())));
-        let meta = pb::ShardMetaRow { level: LEVEL_NEEDS, ..Default::default() };
+        let meta = pb::ShardMetaRow { level: LEVEL_0_4_0, ..Default::default() };
         changes.push((Bytes::from_static(schema::META_KEY), Some(meta.encode_to_vec().into())));
         let mut counting = CountingTable::default();
         counting.table.apply(Batch { changes });
@@ -635,7 +635,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_ends_after_so_many_seeks() {
+    fn seeks_per_page_are_bounded() {
         let directory = InodeId::ROOT;
         let keys = (0..2000).flat_map(|name: u32| {
             let name = format!("{name:05}");

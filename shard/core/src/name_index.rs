@@ -10,7 +10,7 @@
 pub(crate) mod read;
 
 use eggs_machine::TableError;
-use eggs_proto::limits::{INDEXED_ENTRIES_MIN, LEVEL_NEEDS};
+use eggs_proto::limits::{INDEXED_ENTRIES_MIN, LEVEL_0_4_0};
 use eggs_proto::{InodeId, Time, pb};
 
 use crate::context::ApplyContext;
@@ -86,7 +86,7 @@ impl ApplyContext<'_, '_> {
 
     /// Unlike [`ApplyContext::tally`], this does not make the command write the directory's row.
     fn index(&self, directory: InodeId) -> Result<Option<pb::NameIndex>, TableError> {
-        if self.meta().level < LEVEL_NEEDS {
+        if self.meta().level < LEVEL_0_4_0 {
             return Ok(None);
         }
         if let Some(tally) = self.tallies.get(&directory) {
@@ -99,7 +99,7 @@ impl ApplyContext<'_, '_> {
     /// Creates the index if the directory is large, and returns whether the directory has one. The index is
     /// not created until counting has finished, because only then do files know their directory.
     fn index_if_large(&mut self, directory: InodeId) -> Result<bool, TableError> {
-        if self.meta().level < LEVEL_NEEDS || directory.is_anchor() {
+        if self.meta().level < LEVEL_0_4_0 || directory.is_anchor() {
             return Ok(false);
         }
         let tally = self.tally(directory)?;

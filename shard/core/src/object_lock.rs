@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use eggs_machine::{Table, TableError};
 use eggs_proto::access::Role;
-use eggs_proto::limits::{BATCH_OPS_MAX, LEVEL_DRIVES};
+use eggs_proto::limits::{BATCH_OPS_MAX, LEVEL_0_5_0};
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::properties::{NOTED, RECORD, USER};
 use eggs_proto::retention::Lifetime;
@@ -43,7 +43,7 @@ impl ApplyContext<'_, '_> {
     pub fn note_lock(&mut self, file: InodeId, state: pb::VersionState) -> Result<(), TableError> {
         let key = schema::file_key(file);
         let row: Option<pb::FileRow> = schema::get(&*self.tx, &key)?;
-        let Some(row) = row.filter(|_| self.meta().level >= LEVEL_DRIVES) else { return Ok(()) };
+        let Some(row) = row.filter(|_| self.meta().level >= LEVEL_0_5_0) else { return Ok(()) };
         let pb::VersionState { locked_until, has_legal_hold, .. } = state;
         let lock = Some(pb::VersionState { locked_until, has_legal_hold, ..Default::default() });
         self.put(key, &pb::FileRow { lock, ..row })
@@ -192,7 +192,7 @@ pub fn set_date(
     date: Option<Date>,
 ) -> Result<(), TableError> {
     if let Some(date) = date
-        && read_meta(view)?.level >= LEVEL_DRIVES
+        && read_meta(view)?.level >= LEVEL_0_5_0
     {
         command.date = date.0;
     }
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn the_registry_is_asked_once_for_a_directory_and_not_for_the_end_of_a_hold() {
+    fn registry_is_asked_once_per_directory_and_not_for_ending_legal_hold() {
         let ops = vec![
             lock(1, ROUNDING_NS + 1, None),
             lock(1, 5, None),
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_covers_earlier_dates_of_its_directory_for_a_short_time() {
+    fn cached_answer_briefly_covers_earlier_dates_in_same_directory() {
         let question = |directory, until| pb::AllowLock { directory, until, search: 0 };
         let mut allowed = AllowedLocksCache::default();
         allowed.add(question(1, 100), Time(7));

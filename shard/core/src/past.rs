@@ -12,7 +12,7 @@ pub(crate) mod archive;
 
 use eggs_machine::table::prefix_end;
 use eggs_machine::{Row, Table, TableError};
-use eggs_proto::limits::{LEVEL_NEEDS, PAST_ATTRIBUTES_MAX};
+use eggs_proto::limits::{LEVEL_0_4_0, PAST_ATTRIBUTES_MAX};
 use eggs_proto::{InodeId, Time, pb};
 
 use crate::context::ApplyContext;
@@ -26,7 +26,7 @@ impl ApplyContext<'_, '_> {
         inode: InodeId,
         mut replaced: pb::PastAttributesRow,
     ) -> Result<(), TableError> {
-        let has_archive = self.meta().level >= LEVEL_NEEDS;
+        let has_archive = self.meta().level >= LEVEL_0_4_0;
         let kept = self.tx.first_rows(schema::PAST_ATTRIBUTES, inode.0, PAST_ATTRIBUTES_MAX)?;
         if has_archive {
             replaced.since = Some(kept.last().map_or(Ok(Time::ZERO), instant_of)?.0);

@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn what_lacks_is_said() {
+    fn shortage_message_explains_what_is_missing() {
         let few = cluster((1..=4).map(|id| info(id, "a", 1 << 30)).collect());
         let said = |cluster: &Cluster, wanted: &PlacementRequest<'_>| {
             assert_eq!(choose(cluster, wanted, &mut || 0), None);
@@ -380,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_take_a_block_gets_none() {
+    fn unsuitable_services_get_no_blocks() {
         let mut infos: Vec<_> = (1..=9).map(|id| info(id, &format!("d{id}"), 1 << 30)).collect();
         infos[8].read_only = true;
         infos[0].flags = flags::NO_WRITE;
@@ -396,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn free_space_weighs() {
+    fn choice_is_weighted_by_free_space() {
         let cluster = cluster(vec![info(1, "a", 3 << 30), info(2, "b", 1 << 30)]);
         let mut random = entropy(7);
         let first =
@@ -414,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn the_reserve_is_left_while_there_is_another_place() {
+    fn reserve_is_used_only_when_no_alternative_exists() {
         let with_reserve = |id: u64, domain: &str, available_bytes| pb::BlockServiceInfo {
             capacity_bytes: 1 << 40,
             ..info(id, domain, available_bytes)
@@ -440,7 +440,7 @@ mod tests {
 
     /// A span's block on a service that accepts no new blocks still counts against that service's domain.
     #[test]
-    fn domains_of_services_without_writes_count() {
+    fn read_only_services_count_against_their_domain() {
         let mut infos = vec![info(1, "a", 1 << 30), info(2, "a", 1 << 30), info(3, "b", 1 << 30)];
         infos[0].flags = flags::NO_WRITE;
         let cluster = cluster(infos);
@@ -452,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn only_these() {
+    fn only_list_restricts_candidates() {
         let cluster = cluster((1..=5).map(|id| info(id, &format!("d{id}"), 1 << 30)).collect());
         let only = PlacementRequest { only: &[2, 4], ..wanted(2, &[], &[]) };
         let mut two = choose(&cluster, &only, &mut entropy(1)).unwrap().services;

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use eggs_machine::{ByRef, Table, TableError};
 use eggs_proto::limits::{
-    BATCH_OPS_MAX, BUSY_DISKS_MAX, LEVEL_NEEDS, LEVEL_PLACEHOLDERS, MESSAGE_BYTES_MAX, WRITE_PIECES_MAX,
+    BATCH_OPS_MAX, BUSY_DISKS_MAX, LEVEL_0_4_0, LEVEL_PLACEHOLDERS, MESSAGE_BYTES_MAX, WRITE_PIECES_MAX,
 };
 use eggs_proto::pb::swap_span::Change as SpanChange;
 use eggs_proto::pb::write_op::Op;
@@ -82,7 +82,7 @@ pub fn prepare<T: Table + ?Sized>(
     let mut queue = write.queue.unwrap_or_default().ops.into_iter();
     ops.iter_mut().for_each(|op| (op.token, op.queued) = (write.token, queue.next()));
     if let Some(first) = ops.first_mut() {
-        first.unchanged = write.unchanged.filter(|_| meta.level >= LEVEL_NEEDS);
+        first.unchanged = write.unchanged.filter(|_| meta.level >= LEVEL_0_4_0);
     }
     // A shard that learned of a disk only after it had blocks there would have to count all its spans again.
     if let Some(placing) = ops.iter_mut().find(|op| !op.block_services.is_empty()) {

@@ -1,7 +1,7 @@
 //! Code shared by LinkEden and PutSmall, which give a file its first name and its row.
 
 use eggs_machine::TableError;
-use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::limits::LEVEL_0_4_0;
 use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 
 use crate::context::{ApplyContext, OpError, permissions};
@@ -59,7 +59,7 @@ impl ApplyContext<'_, '_> {
     /// ordinary file is a normal version instead.
     pub fn is_scratch(&self, more: Option<&pb::MoreAttributes>, replaced: Option<&pb::EdgeRow>) -> bool {
         more.is_some_and(|more| more.scratch)
-            && self.meta().level >= LEVEL_NEEDS
+            && self.meta().level >= LEVEL_0_4_0
             && replaced.is_none_or(|replaced| replaced.placeholder)
     }
 

@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_with_an_instant_are_of_the_past() {
+    fn reads_with_an_instant_are_historical() {
         let stat = |at| read_kind(&Op::Stat(pb::Stat { inode: InodeId::ROOT.0, at }));
         assert_eq!(stat(0), ReadKind::Present(Present::Brief));
         assert_eq!(stat(AT), ReadKind::Past);
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn any_replica_answers_what_cannot_change_any_more() {
+    fn any_replica_answers_reads_of_settled_instants() {
         let root = InodeId::ROOT;
         let next = |clock, leads: bool, at| {
             let table = replica(root.shard(), clock);
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_walk_has_all_its_shards_settled_or_ends_at_the_first_open_one() {
+    fn walk_settles_all_shards_or_stops_at_first_unsettled_one() {
         let root = InodeId::ROOT;
         let here = InodeId::ROOT.shard();
         let there = ShardId(here.0 ^ 1);

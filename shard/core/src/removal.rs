@@ -7,7 +7,7 @@
 
 use eggs_machine::table::after;
 use eggs_machine::{Table, TableError};
-use eggs_proto::limits::{LEVEL_NEEDS, PINS_MAX};
+use eggs_proto::limits::{LEVEL_0_4_0, PINS_MAX};
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, pb};
 
 use crate::context::{ApplyContext, OpError};
@@ -49,7 +49,7 @@ impl ApplyContext<'_, '_> {
         }
         // A 0.3.0 janitor would remove versions. The versioning policy is inherited, so this shard cannot
         // tell versions from other files.
-        let may_be_version = row.owned && InodeId(row.target).is_file() && self.meta().level >= LEVEL_NEEDS;
+        let may_be_version = row.owned && InodeId(row.target).is_file() && self.meta().level >= LEVEL_0_4_0;
         if may_be_version && !removal.knows_versions {
             return Ok(false);
         }

@@ -573,7 +573,7 @@ mod tests {
     }
 
     #[test]
-    fn steps_have_the_numbers_of_their_fields() {
+    fn step_numbers_match_field_numbers() {
         macro_rules! compare {
             ($clients:tt $daemons:tt { $($step:ident $number:literal $module:ident::$function:ident;)* }) => {
                 $(assert_eq!(number(Op::$step(pb::$step::default())), $number);)*
@@ -583,7 +583,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_that_are_none() {
+    fn malformed_keys_do_not_parse() {
         for key in [
             &b""[..],
             b"Q00000000",

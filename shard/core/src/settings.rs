@@ -5,7 +5,7 @@
 
 use eggs_machine::{Table, TableError};
 use eggs_proto::access::Caller;
-use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::limits::LEVEL_0_4_0;
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::settings::check_may_end;
 use eggs_proto::{InodeId, ServiceError, ShardError, pb};
@@ -25,7 +25,7 @@ pub fn guard(view: &dyn Table, command: &mut pb::ShardCommand, caller: &Caller) 
             continue;
         };
         if let Err(message) = check_may_end(&own, &areas, |areas| caller.role_in(areas))
-            && read_meta(view)?.level >= LEVEL_NEEDS
+            && read_meta(view)?.level >= LEVEL_0_4_0
         {
             chosen.refused = Some(pb::Error { message, ..ShardError::Unauthorized.bare() });
         }

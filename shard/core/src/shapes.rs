@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use eggs_machine::table::{after, prefix_end, scan};
 use eggs_machine::{ByRef, Table, TableError};
-use eggs_proto::limits::{LEVEL_DRIVES, LEVEL_PLACEHOLDERS};
+use eggs_proto::limits::{LEVEL_0_5_0, LEVEL_PLACEHOLDERS};
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::{InodeId, pb, spread};
 
@@ -153,7 +153,7 @@ fn lacks(meta: &pb::ShardMetaRow, hash: u64) -> bool {
 /// Returns whether the shard can adopt the map's domains. A shard reaches level 5 shortly after the map
 /// starts listing drives.
 fn can_follow(meta: &pb::ShardMetaRow, cluster: &Cluster) -> bool {
-    cluster.is_known() && (meta.level >= LEVEL_DRIVES || cluster.domains.drives.is_empty())
+    cluster.is_known() && (meta.level >= LEVEL_0_5_0 || cluster.domains.drives.is_empty())
 }
 
 /// Returns the failure domains that the leader must log, if the shard is using different ones.

@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn crcs_of_zeros() {
+    fn crc_of_zeros_matches_direct_computation() {
         for size in [1u32, 2, 3, 7, 4096, 100_000] {
             assert_eq!(crc_of_zeros(size), crc32fast::hash(&vec![0; size as usize]), "{size}");
         }
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn combined_crcs() {
+    fn combined_crc_matches_crc_of_concatenation() {
         let a = &b"hello, "[..];
         let b = &b"world"[..];
         let whole = crc32fast::hash(b"hello, world");
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn shapes() {
+    fn span_shape_limits_are_enforced() {
         assert_eq!(shape(4, 2, 64, 256 << 10, 64 << 20), Ok(()));
         assert_eq!(shape(1, 2, 1, 5000, 5000), Ok(()));
         assert_eq!(shape(1, 0, 1, 4096, 1), Ok(()));

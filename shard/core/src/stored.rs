@@ -2,7 +2,7 @@
 
 use eggs_machine::table::{after, prefix_end, scan};
 use eggs_machine::{Table, TableError};
-use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::limits::LEVEL_0_4_0;
 use eggs_proto::{BlockServiceId, InodeId, InodeType, ShardId, pb};
 
 use crate::context::{OpError, read_meta};
@@ -105,7 +105,7 @@ fn outside_spans(
     let service = BlockServiceId(op.block_service);
     let after_file = InodeId(op.after_file);
     let mut files = Vec::new();
-    let has_horizon = read_meta(view)?.level >= LEVEL_NEEDS;
+    let has_horizon = read_meta(view)?.level >= LEVEL_0_4_0;
     scan(view, &after(&schema::eden_key(after_file)), to, |key, value| {
         let Some(Key::Eden(file)) = Key::parse(key) else { return Err(not_a_key()) };
         if is_deferred(file) {

@@ -4,7 +4,7 @@
 //! a file until the janitor has checked it. The file's attributes are always accessible.
 
 use eggs_machine::{ByRef, Table, TableError};
-use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::limits::LEVEL_0_4_0;
 use eggs_proto::pb::shard_reply::Result as Reply;
 use eggs_proto::pb::shard_request::Op;
 use eggs_proto::{InodeId, ServiceError, ShardError, ShardId, pb};
@@ -19,7 +19,7 @@ const LOOKED_UP_MAX: usize = 32;
 impl ApplyContext<'_, '_> {
     /// Returns whether rows record references that reach outside an area.
     pub fn checks_areas(&self) -> bool {
-        self.meta().level >= LEVEL_NEEDS
+        self.meta().level >= LEVEL_0_4_0
     }
 
     /// Records the areas of a lender in a pending file. `is_first` means that none of the file's pieces has a

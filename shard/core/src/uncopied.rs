@@ -4,7 +4,7 @@
 //! all files, but the spans only of files that have changed.
 
 use eggs_machine::{Table, TableError};
-use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::limits::LEVEL_0_4_0;
 use eggs_proto::{InodeId, pb};
 
 use crate::context::{ApplyContext, OpError, read_meta};
@@ -18,7 +18,7 @@ pub(crate) const ROWS_MAX: usize = 4096;
 /// level 4, which a shard reaches later than its cluster.
 pub(crate) fn recorded_since(view: &dyn Table, since: u64) -> Result<u64, OpError> {
     let meta = read_meta(view)?;
-    let is_recorded = meta.level >= LEVEL_NEEDS && since > meta.expiries_since;
+    let is_recorded = meta.level >= LEVEL_0_4_0 && since > meta.expiries_since;
     Ok(if is_recorded { since } else { 0 })
 }
 
@@ -45,14 +45,14 @@ pub(crate) fn is_listed(
 impl ApplyContext<'_, '_> {
     /// Records the actual publication time of a file for which the delegation holder showed an earlier time.
     pub fn note_queued(&self, row: &mut pb::FileRow) {
-        if self.meta().level >= LEVEL_NEEDS && row.changed_at < self.time.0 {
+        if self.meta().level >= LEVEL_0_4_0 && row.changed_at < self.time.0 {
             row.spans_changed_at = self.time.0;
         }
     }
 
     /// Records that a published file may have a span without a copy again.
     pub fn note_uncopied(&mut self, file: InodeId) -> Result<(), OpError> {
-        if self.meta().level >= LEVEL_NEEDS {
+        if self.meta().level >= LEVEL_0_4_0 {
             let row = pb::FileRow { spans_changed_at: self.time.0, ..file_row(&*self.tx, file)? };
             self.put(schema::file_key(file), &row)?;
         }

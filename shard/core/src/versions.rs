@@ -4,7 +4,7 @@
 //! the state of the entries.
 
 use eggs_machine::TableError;
-use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::limits::LEVEL_0_4_0;
 use eggs_proto::names::other_of_key;
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, TransactionId, pb};
 
@@ -179,7 +179,7 @@ impl ApplyContext<'_, '_> {
         moved: &pb::EdgeRow,
         replaced: Option<&pb::EdgeRow>,
     ) -> Option<pb::VersionState> {
-        if self.meta().level < LEVEL_NEEDS || !is_object(moved) || !is_same_key(&op.old_name, &op.new_name) {
+        if self.meta().level < LEVEL_0_4_0 || !is_object(moved) || !is_same_key(&op.old_name, &op.new_name) {
             return None;
         }
         match replaced {

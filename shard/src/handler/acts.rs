@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn every_operation_of_admins_has_a_note_and_of_writers_only_policies() {
+    fn only_admin_operations_and_policy_changes_have_audit_notes() {
         for mut op in eggs_proto::shard_writes!(writes_of_clients) {
             if let Op::SetQuota(set) = &mut op {
                 set.quota = Some(pb::Quota::default());

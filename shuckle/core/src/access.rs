@@ -5,7 +5,7 @@
 //! expired (RG-25).
 
 use eggs_machine::{Table, TableError, Tx};
-use eggs_proto::limits::{EPOCH, LEVEL_AREAS, LEVEL_NEEDS};
+use eggs_proto::limits::{EPOCH, LEVEL_0_4_0, LEVEL_AREAS};
 use eggs_proto::pass::EPOCHS_GOOD;
 use eggs_proto::{Message, Time, pb};
 use pb::registry_command::Command;
@@ -146,7 +146,7 @@ pub(crate) fn raise_epoch(tx: &mut Tx<'_>, op: pb::RaiseEpoch) -> Result<Reply, 
         meta.epoch = op.epoch;
         meta.removed.retain(|user| user.epoch.saturating_add(EPOCHS_GOOD) > op.epoch);
     }
-    if meta.level >= LEVEL_NEEDS {
+    if meta.level >= LEVEL_0_4_0 {
         accounts::store_uses(tx, op.used)?;
     }
     put(tx, &meta)
@@ -180,7 +180,7 @@ impl Health {
         self.epoch_at = now;
         let Some(meta) = meta else { return Ok(None) };
         let epoch = if is_behind { self.epoch_seen } else { meta.epoch.saturating_add(1) };
-        let used = if meta.level >= LEVEL_NEEDS { self.take_uses() } else { Vec::new() };
+        let used = if meta.level >= LEVEL_0_4_0 { self.take_uses() } else { Vec::new() };
         Ok(Some(pb::RaiseEpoch { epoch, used }))
     }
 }
@@ -208,7 +208,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_cluster_is_closed_for_good_and_only_when_all_hosts_are_upgraded() {
+    fn closing_a_cluster_is_permanent_and_requires_all_hosts_upgraded() {
         let close = || Command::Close(pb::Close {});
         let mut old = MemoryTable::default();
         apply(&mut old, 1, founded(1, 1));
@@ -227,7 +227,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn users_and_invitations_that_can_be_used_are_counted() {
+    fn users_and_usable_invitations_are_counted() {
         let mut table = upgraded_cluster();
         let counts = |table: &MemoryTable, now| {
             let counts = access_counts(table, Time(now)).unwrap();
@@ -252,7 +252,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn epochs_pass_one_by_one_and_only_in_a_closed_cluster() {
+    fn epochs_advance_one_at_a_time_and_only_in_a_closed_cluster() {
         let mut table = upgraded_cluster();
         let mut health = Health::new(Time(0), Duration::ZERO);
         let mut now = Time(0);
@@ -272,7 +272,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_registry_from_an_old_backup_goes_on_with_the_epoch_of_the_newest_pass() {
+    fn restored_registry_resumes_at_the_epoch_of_the_newest_pass() {
         let mut table = upgraded_cluster();
         let mut health = Health::new(Time(0), Duration::ZERO);
         health.saw_epoch(90);

@@ -5,7 +5,7 @@
 
 use eggs_machine::{ByRef, Table, TableError, Tx};
 use eggs_proto::access::Role;
-use eggs_proto::limits::{LEVEL_AREAS, LEVEL_NEEDS};
+use eggs_proto::limits::{LEVEL_0_4_0, LEVEL_AREAS};
 use eggs_proto::names::{ANONYMOUS, ANONYMOUS_HISTORY};
 use eggs_proto::pass::{self, Pass};
 use eggs_proto::{InodeId, Message, RegistryError, ServiceError, Time, pb};
@@ -29,7 +29,7 @@ pub(crate) fn request(view: &dyn Table, command: Command) -> Result<Step, Reques
     level::reached(view, LEVEL_AREAS, "access keys are")?;
     match &command {
         Command::AddAccessKey(op) if validate::access_key(op)?.umask.is_some() => {
-            level::reached(view, LEVEL_NEEDS, "access keys with a umask are")?;
+            level::reached(view, LEVEL_0_4_0, "access keys with a umask are")?;
         }
         Command::RemoveAccessKey(op) => drop(find(view, &op.id)?),
         _ => {}
@@ -216,7 +216,7 @@ mod tests {
 
     /// RG-36.
     #[test]
-    fn the_pass_of_a_key_has_grants_only() {
+    fn access_key_pass_has_grants_but_no_role() {
         use UserRole::{Admin, Reader, Writer};
         let mut table = teams();
         assert_eq!((add(&mut table, IDS[0], "ann", false), add(&mut table, IDS[1], "ann", true)), (0, 0));
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn only_gateways_get_keys_and_keys_end_with_their_user() {
+    fn only_gateways_get_keys_and_keys_are_removed_with_their_user() {
         let mut table = teams();
         assert_eq!(add(&mut table, IDS[0], "gate", false), RegistryError::Conflict.code());
         assert_eq!(add(&mut table, IDS[0], "eve", false), RegistryError::NotFound.code());

@@ -4,7 +4,7 @@
 //! invalidates the user's passes in the same way as a revocation.
 
 use eggs_machine::{Table, TableError, Tx};
-use eggs_proto::limits::{LEVEL_NEEDS, USERS_MAX};
+use eggs_proto::limits::{LEVEL_0_4_0, USERS_MAX};
 use eggs_proto::{Date, Message, Time, pb};
 use pb::registry_command::Command;
 use pb::registry_reply::Result as Reply;
@@ -15,7 +15,7 @@ use crate::{access, level, schema, users, validate};
 
 /// Refuses to set an owner or an expiry while older replicas that would not store it may still be running.
 pub(crate) fn check_level(view: &dyn Table) -> Result<(), RequestAbort> {
-    level::reached(view, LEVEL_NEEDS, "users with a uid or an expiry are")
+    level::reached(view, LEVEL_0_4_0, "users with a uid or an expiry are")
 }
 
 /// Checks a request to change a user.
@@ -26,7 +26,7 @@ pub(crate) fn request(view: &dyn Table, op: &pb::SetUser) -> Result<Step, Reques
 }
 
 pub(crate) fn set(tx: &mut Tx<'_>, date: Date, op: &pb::SetUser) -> Result<Reply, RequestAbort> {
-    let mut meta = level::meta_at_needs(tx)?;
+    let mut meta = level::meta_at_level_0_4_0(tx)?;
     let mut user = users::find(tx, &op.name)?;
     if op.owner.is_some() || op.clears_owner {
         user.owner = op.owner;
@@ -71,7 +71,7 @@ pub fn due_expiry(view: &dyn Table, date: Date) -> Result<Option<pb::RegistryCom
 }
 
 pub(crate) fn expire(tx: &mut Tx<'_>, date: Date) -> Result<Reply, RequestAbort> {
-    let mut meta = level::meta_at_needs(tx)?;
+    let mut meta = level::meta_at_level_0_4_0(tx)?;
     meta.next_expiry = 0;
     for (name, mut user) in schema::users(tx)? {
         if !user.is_expired && is_over(user.expires_at, date) {
@@ -159,7 +159,7 @@ mod tests {
 
     /// RG-41.
     #[test]
-    fn an_expired_user_has_no_pass_until_its_time_is_extended() {
+    fn expired_user_gets_no_pass_until_the_expiry_is_extended() {
         let mut table = lab();
         expire_at(&mut table, 5, "bob", 30);
         expire_at(&mut table, 5, "ann", 20);
@@ -187,7 +187,7 @@ mod tests {
 
     /// RG-38.
     #[test]
-    fn a_use_is_stored_with_the_next_epoch_and_causes_no_backup() {
+    fn last_use_is_stored_with_the_next_epoch_and_causes_no_backup() {
         let mut table = lab();
         let mut health = Health::new(Time(0), Duration::ZERO);
         let digest = |table: &MemoryTable| read_rows(table, &pb::ReadRegistry::default()).unwrap().digest;

@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_report_of_each_client_is_listed_for_a_while() {
+    fn latest_report_of_each_client_is_listed_until_it_expires() {
         let mut activities = Activities::default();
         let start = Time(1);
         for op in [report(1, "ann", 1), report(1, "ann", 2), report(1, "bob", 3)] {
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn the_list_is_bounded_and_has_only_lines_of_text() {
+    fn list_is_bounded_and_rejects_malformed_reports() {
         let mut activities = Activities::default();
         let start = Time(1);
         assert!(activities.report(&pb::ReportActivity::default(), start).is_err());

@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_names_the_role_that_is_missing() {
+    fn refusal_names_the_missing_role() {
         let known = |role| {
             eggs_proto::pass::Pass { name: "ann".into(), role, number: 1, ..Default::default() }.caller()
         };
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn without_the_secret_nobody_registers_or_gets_keys() {
+    fn registering_and_getting_keys_require_the_cluster_secret() {
         let is_let_in = |op| ask(op, &Caller::Anybody, b"").is_ok();
         assert!(!is_let_in(Op::RegisterStore(pb::RegisterStore::default())));
         assert!(!is_let_in(Op::RegisterBlockServices(pb::RegisterBlockServices::default())));
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn only_strangers_need_not_know_the_cluster() {
+    fn only_unauthenticated_operations_may_omit_the_cluster_id() {
         let stranger = Caller::known("10.0.0.1", Role::Stranger);
         let hello = || Op::Hello(pb::Hello {});
         assert_eq!(ask_as(b"", hello(), &stranger, b""), Ok(false));

@@ -104,7 +104,7 @@ mod tests {
 
     /// RG-27.
     #[test]
-    fn logins_and_invitations_end_with_the_cluster_secret() {
+    fn replacing_the_cluster_secret_invalidates_logins_and_invitations() {
         let mut table = upgraded_cluster();
         assert_eq!(ask(&mut table, &OLD, Op::AddUser(eve(hash(SHOWN)))), 0);
         assert_eq!(ask(&mut table, &OLD, Op::Invite(pb::Invite { number_hash: hash(SHOWN) })), 0);
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_bound_to_no_secret_lets_nobody_in() {
+    fn unbound_logins_and_invitations_are_refused() {
         let mut table = upgraded_cluster();
         assert_eq!(apply(&mut table, 3, Command::AddUser(eve(hash(SHOWN)))), authority());
         let invite = pb::Invite { number_hash: hash(SHOWN) };
@@ -127,7 +127,7 @@ mod tests {
 
     /// RG-6.
     #[test]
-    fn what_is_malformed_stays_so() {
+    fn malformed_values_are_still_refused_after_binding() {
         let mut table = upgraded_cluster();
         for length in [0, 31, 33] {
             let hash = Bytes::from(vec![1_u8; length]);

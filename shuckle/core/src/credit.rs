@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use eggs_machine::{Table, TableError, Tx};
 use eggs_proto::credit::{CREDIT_LIFETIME, RESERVE, RESERVE_LIFETIME};
-use eggs_proto::limits::{CLOCK_OFFSET_MAX, LEVEL_NEEDS};
+use eggs_proto::limits::{CLOCK_OFFSET_MAX, LEVEL_0_4_0};
 use eggs_proto::pb::Amount;
 use eggs_proto::pb::registry_reply::Result as Reply;
 use eggs_proto::{InodeId, Message, RegistryError, ServiceError, Time, pb};
@@ -278,13 +278,13 @@ impl Health {
 /// # Errors
 /// If the table cannot be read.
 pub fn first_quota(view: &dyn Table) -> Result<Option<pb::RegistryCommand>, TableError> {
-    let is_due = schema::meta(view)?.is_some_and(|meta| meta.level >= LEVEL_NEEDS && !meta.has_quotas);
+    let is_due = schema::meta(view)?.is_some_and(|meta| meta.level >= LEVEL_0_4_0 && !meta.has_quotas);
     let command = Some(pb::registry_command::Command::NoteQuotas(true));
     Ok(is_due.then_some(pb::RegistryCommand { command, ..Default::default() }))
 }
 
 pub(crate) fn note_quotas(tx: &mut Tx<'_>) -> Result<Reply, RequestAbort> {
-    let meta = schema::meta(tx)?.filter(|meta| meta.level >= LEVEL_NEEDS);
+    let meta = schema::meta(tx)?.filter(|meta| meta.level >= LEVEL_0_4_0);
     let meta = meta.ok_or_else(|| RegistryError::Malformed.with("command"))?;
     tx.put(schema::META, pb::RegistryMetaRow { has_quotas: true, ..meta }.encode_to_vec())?;
     Ok(Reply::Registered(pb::Registered::default()))

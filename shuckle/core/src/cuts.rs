@@ -89,7 +89,7 @@ impl Health {
 
     /// Records that a heartbeat came directly from its daemon. This resets the streak, because a busy leader
     /// misses some heartbeats, which are then forwarded.
-    pub fn came_directly(&mut self, op: &Op) {
+    pub fn arrived_directly(&mut self, op: &Op) {
         if let Some((address, _)) = sender(op) {
             self.detours.0.remove(address);
         }

@@ -161,7 +161,7 @@ mod tests {
 
     /// RG-42.
     #[test]
-    fn the_admin_of_a_directory_grants_only_within_it() {
+    fn directory_admin_can_grant_only_within_the_directory() {
         let mut table = lab();
         grant(&mut table, "ann", 1, UserRole::Admin);
         grant(&mut table, "ann", 2, UserRole::Writer);

@@ -1,7 +1,7 @@
 //! Starts the scrubs of single disks, and stores their progress (RG-46).
 
 use eggs_machine::{Table, TableError, Tx};
-use eggs_proto::limits::LEVEL_TARGETS;
+use eggs_proto::limits::LEVEL_0_6_0;
 use eggs_proto::tiers::is_bucket;
 use eggs_proto::{BlockServiceId, Message, RegistryError, ServiceError, Time, pb};
 use pb::registry_command::Command;
@@ -68,7 +68,7 @@ fn rows(
     view: &dyn Table,
     op: &pb::ScrubDisks,
 ) -> Result<Vec<(BlockServiceId, pb::BlockServiceRow)>, RequestAbort> {
-    level::reached(view, LEVEL_TARGETS, "scrubbing a single disk is")?;
+    level::reached(view, LEVEL_0_6_0, "scrubbing a single disk is")?;
     validate::disk_count(&op.block_services)?;
     let mut rows = Vec::new();
     for id in op.block_services.iter().copied().map(BlockServiceId) {

@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use eggs_machine::{Table, TableError, Tx};
-use eggs_proto::limits::LEVEL_DRIVES;
+use eggs_proto::limits::LEVEL_0_5_0;
 use eggs_proto::text::utc_minute;
-use eggs_proto::tiers::{REIGNS_MAX, is_bucket};
+use eggs_proto::tiers::{LEADER_EPOCHS_MAX, is_bucket};
 use eggs_proto::{Date, Message as _, RegistryError, ServiceError as _, Time, pb};
 use eggs_rules::clock::{GAP_MAX, LEAD_MAX, SETTLING, STEP_MAX};
 use eggs_rules::doubt::{self, DestructiveWork};
@@ -25,18 +25,18 @@ use crate::{SharedMap, level, list_pins, locked, schema};
 const SET_BACK_MAX: Duration = Duration::from_secs(24 * 3600);
 /// Interval at which the current leader epoch is logged. It lets a bucket distinguish a running cluster from
 /// an image of the cluster that is older than this.
-const REIGN_INTERVAL: Duration = Duration::from_secs(300);
+const LEADER_EPOCH_INTERVAL: Duration = Duration::from_secs(300);
 /// Maximum number of stored fingerprints. The oldest are dropped first.
-const BIRTHMARKS_MAX: usize = 64;
+const FINGERPRINTS_MAX: usize = 64;
 
 /// This leader's in-memory state for doubts. Times are on the registry's monotonic clock.
 #[derive(Debug, Default)]
 pub(crate) struct DoubtWatch {
     /// The current clock jump in seconds, and when it was first seen.
-    leap: Option<(i64, Time)>,
+    jump: Option<(i64, Time)>,
     /// When the previous leader epoch began.
-    reign_before: Option<u64>,
-    reign_noted_at: Time,
+    leader_epoch_before: Option<u64>,
+    leader_epoch_recorded_at: Time,
 }
 
 /// Rounds to whole minutes, so that the map keeps its version.
@@ -46,9 +46,9 @@ pub(crate) fn rounded_seconds(nanoseconds: i64) -> i64 {
 }
 
 /// Returns whether the cluster automatically accepts a clock jump of `leap` seconds once it has settled.
-pub(crate) fn is_plausible(leap: i64) -> bool {
-    let most = if leap > 0 { GAP_MAX } else { SET_BACK_MAX };
-    leap.unsigned_abs() <= most.as_secs()
+pub(crate) fn is_plausible(jump: i64) -> bool {
+    let most = if jump > 0 { GAP_MAX } else { SET_BACK_MAX };
+    jump.unsigned_abs() <= most.as_secs()
 }
 
 /// Returns the median. For an even number of values, returns the greater of the two middle ones.
@@ -81,7 +81,7 @@ impl Health {
 
     /// Handles an admin's confirmation that the clocks are correct.
     pub(crate) fn trust_clock(&self, view: &dyn Table, now: Time) -> Result<Step, RequestAbort> {
-        level::reached(view, LEVEL_DRIVES, "confirming the clocks is")?;
+        level::reached(view, LEVEL_0_5_0, "confirming the clocks is")?;
         let wall = self.common_wall(now)?;
         Ok(log(Command::ConfirmClock(wall.0)))
     }
@@ -89,7 +89,7 @@ impl Health {
     /// Returns the next command that the leader logs on its own: a settled clock jump, a new data directory,
     /// or its leader epoch.
     pub(crate) fn next_note(&mut self, view: &dyn Table, now: Time) -> Result<Option<Command>, TableError> {
-        let Some(meta) = schema::meta(view)?.filter(|meta| meta.level >= LEVEL_DRIVES) else {
+        let Some(meta) = schema::meta(view)?.filter(|meta| meta.level >= LEVEL_0_5_0) else {
             return Ok(None);
         };
         if let Some(followed) = self.next_clock_note(view, &meta, now)? {
@@ -99,7 +99,7 @@ impl Health {
         if !is_copy(&meta, &marks) && marks.iter().any(|mark| !meta.birthmarks.contains(mark)) {
             return Ok(Some(Command::NoteBirthmarks(pb::Birthmarks { marks })));
         }
-        self.next_reign(view, &meta, now)
+        self.next_leader_epoch(view, &meta, now)
     }
 
     /// Returns the next clock update to log. Downtime cannot be distinguished from a clock that is ahead, so
@@ -110,7 +110,7 @@ impl Health {
         meta: &pb::RegistryMetaRow,
         now: Time,
     ) -> Result<Option<pb::FollowClock>, TableError> {
-        let settled = self.settled_leap(now);
+        let settled = self.settled_clock_jump(now);
         let clocks = self.heard_stores(now).filter_map(|store| store.clock).collect::<Vec<_>>();
         let sure = |clock: &pb::ClockReport| {
             clock.wall.saturating_sub_signed(clock.leap_ns).saturating_sub(clock.gap_ns)
@@ -118,8 +118,8 @@ impl Health {
         let Some(sure_date) = clocks.iter().map(sure).min() else { return Ok(None) };
         let noted = meta.calendar.as_ref().map_or(0, |calendar| calendar.unconfirmed_ns);
         let gap = median(clocks.iter().map(|clock| clock.gap_ns)).unwrap_or(0);
-        let leap = median(clocks.iter().map(|clock| clock.leap_ns)).filter(|_| settled.is_some());
-        let mut unconfirmed_ns = noted.max(gap).max(leap.unwrap_or(0).max(0).cast_unsigned());
+        let jump = median(clocks.iter().map(|clock| clock.leap_ns)).filter(|_| settled.is_some());
+        let mut unconfirmed_ns = noted.max(gap).max(jump.unwrap_or(0).max(0).cast_unsigned());
         let vouched = clocks.iter().filter(|clock| clock.is_synchronized && clock.leap_ns == 0);
         // Compare with all registered stores, because a new leader has only received heartbeats from the
         // first few.
@@ -135,41 +135,41 @@ impl Health {
 
     /// Returns the command that logs the leader epoch, if one is due. It is only refreshed if there are
     /// buckets, since only they need to know how long an epoch has lasted.
-    fn next_reign(
+    fn next_leader_epoch(
         &mut self,
         view: &dyn Table,
         meta: &pb::RegistryMetaRow,
         now: Time,
     ) -> Result<Option<Command>, TableError> {
         let last = meta.reigns.last().map_or(0, |reign| reign.began_at);
-        let is_new = *self.doubts.reign_before.get_or_insert(last) == last;
+        let is_new = *self.doubts.leader_epoch_before.get_or_insert(last) == last;
         let mut reports = self.services.values().map(|service| &service.report);
         let is_due = is_new
-            || now.since(self.doubts.reign_noted_at) >= REIGN_INTERVAL
+            || now.since(self.doubts.leader_epoch_recorded_at) >= LEADER_EPOCH_INTERVAL
                 && (reports.any(|report| is_bucket(report.storage_class, &report.path))
                     || !schema::exports(view)?.is_empty());
         if is_due {
-            self.doubts.reign_noted_at = now;
+            self.doubts.leader_epoch_recorded_at = now;
         }
         Ok(is_due.then_some(Command::NoteReign(is_new)))
     }
 
     /// Returns the wall time if a clock jump is plausible and has persisted. Pausing a virtual machine causes
     /// such a jump.
-    fn settled_leap(&mut self, now: Time) -> Option<Time> {
-        let leap = self.leap_seconds(now);
-        let is_same = |(known, _): &(i64, Time)| known.abs_diff(leap) <= STEP_MAX.as_secs();
-        self.doubts.leap = (leap != 0).then(|| self.doubts.leap.filter(is_same).unwrap_or((leap, now)));
-        self.doubts.leap.take_if(|(_, since)| is_plausible(leap) && now.since(*since) >= SETTLING)?;
+    fn settled_clock_jump(&mut self, now: Time) -> Option<Time> {
+        let jump = self.leap_seconds(now);
+        let is_same = |(known, _): &(i64, Time)| known.abs_diff(jump) <= STEP_MAX.as_secs();
+        self.doubts.jump = (jump != 0).then(|| self.doubts.jump.filter(is_same).unwrap_or((jump, now)));
+        self.doubts.jump.take_if(|(_, since)| is_plausible(jump) && now.since(*since) >= SETTLING)?;
         self.common_wall(now).ok()
     }
 
     /// Returns the size of the clock jump, or 0 unless a majority of stores have seen one.
     fn leap_seconds(&self, now: Time) -> i64 {
         let all = self.heard_stores(now).filter_map(|store| store.clock).collect::<Vec<_>>();
-        let leaps = all.iter().map(|clock| clock.leap_ns).filter(|&leap| leap != 0).collect::<Vec<_>>();
-        let are_most = 2 * leaps.len() > all.len();
-        median(leaps.into_iter()).filter(|_| are_most).map_or(0, rounded_seconds)
+        let jumps = all.iter().map(|clock| clock.leap_ns).filter(|&jump| jump != 0).collect::<Vec<_>>();
+        let are_most = 2 * jumps.len() > all.len();
+        median(jumps.into_iter()).filter(|_| are_most).map_or(0, rounded_seconds)
     }
 
     /// Returns the wall time on which a majority of stores agree.
@@ -194,7 +194,7 @@ impl Health {
     /// Returns the fingerprints of the data directories of the registry's stores.
     fn birthmarks(&self) -> Vec<u64> {
         let stores = self.stores.values().filter(|store| store.kind == pb::StoreKind::StoreShuckle);
-        stores.map(|store| store.birthmark).filter(|&mark| mark != 0).take(BIRTHMARKS_MAX).collect()
+        stores.map(|store| store.birthmark).filter(|&mark| mark != 0).take(FINGERPRINTS_MAX).collect()
     }
 }
 
@@ -237,7 +237,7 @@ pub fn dated(
     date: Option<Date>,
 ) -> Result<pb::RegistryCommand, TableError> {
     let Some(date) = date else { return Ok(command) };
-    let is_obeyed = schema::meta(view)?.is_some_and(|meta| meta.level >= LEVEL_DRIVES);
+    let is_obeyed = schema::meta(view)?.is_some_and(|meta| meta.level >= LEVEL_0_5_0);
     Ok(pb::RegistryCommand { date: if is_obeyed { date.0 } else { 0 }, ..command })
 }
 
@@ -258,21 +258,21 @@ pub(crate) fn follow_clock(tx: &mut Tx<'_>, time: Time, op: pb::FollowClock) -> 
     Ok(reply)
 }
 
-pub(crate) fn note_birthmarks(tx: &mut Tx<'_>, mut marks: Vec<u64>) -> Result<Reply, RequestAbort> {
+pub(crate) fn record_fingerprints(tx: &mut Tx<'_>, mut marks: Vec<u64>) -> Result<Reply, RequestAbort> {
     change(tx, |meta| {
         meta.birthmarks.retain(|known| !marks.contains(known));
         marks.append(&mut meta.birthmarks);
-        marks.truncate(BIRTHMARKS_MAX);
+        marks.truncate(FINGERPRINTS_MAX);
         meta.birthmarks = marks;
     })
 }
 
-pub(crate) fn note_reign(tx: &mut Tx<'_>, time: Time, is_new: bool) -> Result<Reply, RequestAbort> {
+pub(crate) fn record_leader_epoch(tx: &mut Tx<'_>, time: Time, is_new: bool) -> Result<Reply, RequestAbort> {
     change(tx, |meta| {
         let continued = meta.reigns.pop_if(|_| !is_new);
         meta.reigns
             .push(pb::Reign { began_at: continued.map_or(time.0, |reign| reign.began_at), noted_at: time.0 });
-        if meta.reigns.len() > REIGNS_MAX {
+        if meta.reigns.len() > LEADER_EPOCHS_MAX {
             meta.reigns.remove(0);
         }
     })
@@ -281,7 +281,7 @@ pub(crate) fn note_reign(tx: &mut Tx<'_>, time: Time, is_new: bool) -> Result<Re
 /// Notifies followers that they may have data that the cluster has lost.
 pub(crate) fn note_loss(tx: &mut Tx<'_>, time: Time) -> Result<Reply, RequestAbort> {
     change(tx, |meta| {
-        if meta.level >= LEVEL_DRIVES {
+        if meta.level >= LEVEL_0_5_0 {
             meta.went_back_at = time.0;
         }
     })

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use eggs_machine::{Table, Tx};
-use eggs_proto::limits::LEVEL_DRIVES;
+use eggs_proto::limits::LEVEL_0_5_0;
 use eggs_proto::{BlockServiceId, Message, RegistryError, ServiceError, Time, flags, pb};
 use eggs_rules::hardware::LOSSES_MAX;
 use pb::registry_command::Command;
@@ -105,7 +105,7 @@ pub(crate) fn mark_slow(disks: &mut [pb::BlockServiceInfo]) {
 
 /// Returns whether the rows of disks store their devices.
 pub(crate) fn are_stored(view: &dyn Table) -> Result<bool, RequestAbort> {
-    Ok(schema::meta(view)?.is_some_and(|meta| meta.level >= LEVEL_DRIVES))
+    Ok(schema::meta(view)?.is_some_and(|meta| meta.level >= LEVEL_0_5_0))
 }
 
 /// Updates device numbers, which change when a machine reboots. This also covers the device's disks that
@@ -162,7 +162,7 @@ pub(crate) fn set_losses(tx: &mut Tx<'_>, op: pb::SetLosses) -> Result<Reply, Re
 }
 
 fn check_losses(view: &dyn Table, op: pb::SetLosses) -> Result<(), RequestAbort> {
-    level::reached(view, LEVEL_DRIVES, "choosing the number of losses is")?;
+    level::reached(view, LEVEL_0_5_0, "choosing the number of losses is")?;
     match op.losses {
         Some(losses) if losses > LOSSES_MAX => {
             Err(RegistryError::Malformed.with(format_args!("{losses} losses: at most {LOSSES_MAX}")).into())

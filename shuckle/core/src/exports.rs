@@ -2,7 +2,7 @@
 //! complete.
 
 use eggs_machine::{Table, TableError, Tx};
-use eggs_proto::limits::{LEVEL_NEEDS, LEVEL_TIERS, PATH_BYTES_MAX};
+use eggs_proto::limits::{LEVEL_0_4_0, LEVEL_TIERS, PATH_BYTES_MAX};
 use eggs_proto::tiers::overlap;
 use eggs_proto::{InodeId, Message, RegistryError, ServiceError, Time, pb};
 use pb::change_export::Change;
@@ -60,7 +60,7 @@ pub(crate) fn behind(view: &dyn Table) -> Result<Vec<pb::Export>, TableError> {
 
 /// Returns the row after applying a janitor's report. A janitor that was replaced may report late.
 fn reported(known: pb::Export, report: pb::Export, level: u32) -> pb::Export {
-    if level < LEVEL_NEEDS {
+    if level < LEVEL_0_4_0 {
         let complete_at = known.complete_at.max(report.complete_at);
         return pb::Export { complete_at, problem: report.problem, ..known };
     }
@@ -80,7 +80,7 @@ fn added(
 ) -> Result<pb::Export, RequestAbort> {
     let pb::Export { directory, path, bucket, .. } = new;
     let same = all.iter().find(|known| known.directory == directory && known.bucket == bucket);
-    // No row has an outcome below `LEVEL_NEEDS`.
+    // No row has an outcome below `LEVEL_0_4_0`.
     if let Some(foreign) = same.filter(|known| known.outcome() == pb::ExportOutcome::Foreign) {
         return Ok(pb::Export { id: foreign.id, directory, path, bucket, ..Default::default() });
     }
@@ -112,7 +112,7 @@ pub(crate) fn change(tx: &mut Tx<'_>, now: Time, op: pb::ChangeExport) -> Result
             let export = find(id)?;
             tx.delete(schema::export_key(id))?;
             let is_own = |pin: &&pb::Pin| {
-                export.has_pin(pin) && (level >= LEVEL_NEEDS || pin.directory == export.directory)
+                export.has_pin(pin) && (level >= LEVEL_0_4_0 || pin.directory == export.directory)
             };
             for pin in schema::pins(tx)?.iter().filter(is_own) {
                 tx.delete(schema::pin_key(pin.directory, &pin.name))?;

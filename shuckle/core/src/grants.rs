@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use eggs_machine::{Table, TableError, Tx};
-use eggs_proto::limits::{GRANTS_MAX, LEVEL_AREAS, LEVEL_NEEDS, UNCHECKED_TEXT_BYTES_MAX};
+use eggs_proto::limits::{GRANTS_MAX, LEVEL_0_4_0, LEVEL_AREAS, UNCHECKED_TEXT_BYTES_MAX};
 use eggs_proto::names::{ANONYMOUS, ANONYMOUS_HISTORY, GROUP_PREFIX};
 use eggs_proto::{InodeId, Message, RegistryError, ServiceError, Time, pb};
 use pb::registry_command::Command;
@@ -44,10 +44,10 @@ pub(crate) fn area_of(view: &dyn Table, directory: u64) -> Result<Option<pb::Are
 pub(crate) fn request(view: &dyn Table, op: &pb::SetGrant) -> Result<Step, RequestAbort> {
     level::reached(view, LEVEL_AREAS, "grants are")?;
     if op.user == ANONYMOUS_HISTORY {
-        level::reached(view, LEVEL_NEEDS, "public snapshots are")?;
+        level::reached(view, LEVEL_0_4_0, "public snapshots are")?;
     }
     if op.user.starts_with(GROUP_PREFIX) {
-        level::reached(view, LEVEL_NEEDS, "groups are")?;
+        level::reached(view, LEVEL_0_4_0, "groups are")?;
     }
     validate::set_grant(op)?;
     if !schema::meta(view)?.ok_or_else(founding)?.closed {
@@ -61,7 +61,7 @@ pub(crate) fn request(view: &dyn Table, op: &pb::SetGrant) -> Result<Step, Reque
 pub(crate) fn request_finish(view: &dyn Table, op: pb::FinishArea) -> Result<Step, RequestAbort> {
     level::reached(view, LEVEL_AREAS, "grants are")?;
     if op.checked != 0 {
-        level::reached(view, LEVEL_NEEDS, "checks of areas are")?;
+        level::reached(view, LEVEL_0_4_0, "checks of areas are")?;
     }
     let unchecked =
         op.unchecked.filter(|files| op.checked != 0 && files.first.len() <= UNCHECKED_TEXT_BYTES_MAX);
@@ -75,7 +75,7 @@ pub(crate) fn set(tx: &mut Tx<'_>, time: Time, op: &pb::SetGrant) -> Result<Repl
         user_groups::set_grant(tx, &mut meta, group, op)?;
         return access::put(tx, &meta);
     }
-    let is_public = op.user == ANONYMOUS || (op.user == ANONYMOUS_HISTORY && meta.level >= LEVEL_NEEDS);
+    let is_public = op.user == ANONYMOUS || (op.user == ANONYMOUS_HISTORY && meta.level >= LEVEL_0_4_0);
     let mut user = match users::with_rights(tx, &op.user) {
         // The first grant for unsigned requests creates their user, which has no login.
         Err(RequestAbort::Refused(_)) if is_public && schema::user(tx, &op.user)?.is_none() => {
@@ -187,7 +187,7 @@ pub(crate) fn release(
 
 pub(crate) fn finish(tx: &mut Tx<'_>, op: pb::FinishArea) -> Result<Reply, RequestAbort> {
     let key = schema::area_key(op.number);
-    let has_checks = schema::meta(tx)?.is_some_and(|meta| meta.level >= LEVEL_NEEDS);
+    let has_checks = schema::meta(tx)?.is_some_and(|meta| meta.level >= LEVEL_0_4_0);
     match schema::area(tx, op.number)?.filter(|area| area.state == op.done) {
         Some(area) if area.state() == AreaState::Clearing => tx.delete(key)?,
         Some(mut area) => {
@@ -308,7 +308,7 @@ pub(crate) mod tests {
 
     /// RG-35.
     #[test]
-    fn an_area_lasts_as_long_as_its_grants_and_its_number_never_returns() {
+    fn area_lives_as_long_as_its_grants_and_numbers_are_not_reused() {
         use AreaState::{Clearing, Marked, Marking};
         let mut table = teams();
         grant(&mut table, "ann", 0, UserRole::Reader);
@@ -335,7 +335,7 @@ pub(crate) mod tests {
 
     /// AR-5.
     #[test]
-    fn each_marking_and_each_area_of_an_earlier_release_needs_its_own_check() {
+    fn every_marking_and_every_legacy_area_needs_its_own_check() {
         let mut table = teams();
         let check = |table: &mut MemoryTable, checked| {
             let op = pb::FinishArea { number: 1, done: AreaState::Marked.into(), checked, unchecked: None };
@@ -345,7 +345,7 @@ pub(crate) mod tests {
         grant(&mut table, "ann", 1, UserRole::Reader);
         finish(&mut table, 1, AreaState::Marking);
         assert_eq!(check(&mut table, 1), [0, 0]);
-        apply(&mut table, 6, Command::RaiseLevel(pb::RaiseLevel { level: LEVEL_NEEDS }));
+        apply(&mut table, 6, Command::RaiseLevel(pb::RaiseLevel { level: LEVEL_0_4_0 }));
         assert_eq!(check(&mut table, 1), [0, 1]);
         grant(&mut table, "ann", 1, UserRole::Reader);
         finish(&mut table, 1, AreaState::Marking);
@@ -355,7 +355,7 @@ pub(crate) mod tests {
 
     /// RG-25.
     #[test]
-    fn passes_end_when_a_right_is_taken_away() {
+    fn passes_are_invalidated_when_a_right_is_revoked() {
         let mut table = teams();
         for (role, ends) in [
             (UserRole::Writer, false),
@@ -372,7 +372,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_cannot_be_granted_is_refused() {
+    fn invalid_grants_are_refused() {
         let mut table = teams();
         assert_eq!(grant(&mut table, "eve", 1, UserRole::Reader), RegistryError::NotFound.code());
         assert_eq!(grant(&mut table, ANONYMOUS, 1, UserRole::None), RegistryError::NotFound.code());

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use eggs_machine::{Table, TableError, Tx};
 use eggs_proto::access::{Caller, Role};
-use eggs_proto::limits::{LEVEL_NEEDS, PATH_BYTES_MAX};
+use eggs_proto::limits::{LEVEL_0_4_0, PATH_BYTES_MAX};
 use eggs_proto::settings::{DIRECTORIES_MAX, NO_HANDOVER};
 use eggs_proto::{InodeId, Message, RegistryError, ServiceError, Time, pb};
 use pb::HandoverState::{HandoverDone, HandoverRunning, HandoverWaiting};
@@ -40,7 +40,7 @@ pub(crate) fn bind(op: &mut pb::ChangeHandover, caller: &Caller, has_secret: boo
 }
 
 pub(crate) fn request(view: &dyn Table, op: &pb::ChangeHandover) -> Result<Step, RequestAbort> {
-    level::reached(view, LEVEL_NEEDS, "handovers of settings are")?;
+    level::reached(view, LEVEL_0_4_0, "handovers of settings are")?;
     let is_valid = match &op.change {
         Some(Change::Add(handover) | Change::Remove(handover)) => {
             handover.encoded_len() <= HANDOVER_BYTES_MAX

@@ -108,7 +108,7 @@ mod tests {
 
     /// RG-26.
     #[test]
-    fn a_number_lets_one_host_in_within_an_hour() {
+    fn invitation_admits_one_host_within_an_hour() {
         let mut table = upgraded_cluster();
         assert!(!join(&mut table, 3, 7));
         assert_eq!(apply(&mut table, 10, invite(7)), authority());
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn used_numbers_make_room_and_others_do_not() {
+    fn only_used_invitations_are_evicted() {
         let mut table = upgraded_cluster();
         let most = INVITATIONS_MAX as u64;
         for number in 0..most {

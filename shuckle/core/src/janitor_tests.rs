@@ -97,7 +97,7 @@ fn progress(id: u64, files_done: u64, done: bool) -> pb::JobProgress {
 }
 
 #[test]
-fn the_first_janitor_works_until_it_is_not_heard_of() {
+fn first_janitor_stays_chosen_until_its_heartbeats_stop() {
     let mut registry = TestRegistry::with_three_disks();
     assert_eq!(registry.map().janitor, None);
     registry.report_work(7, vec![repair(0)], vec![]);
@@ -130,7 +130,7 @@ fn the_first_janitor_works_until_it_is_not_heard_of() {
 }
 
 #[test]
-fn what_is_no_janitor_is_refused() {
+fn malformed_janitor_heartbeats_are_refused() {
     let mut registry = TestRegistry::with_three_disks();
     let refused = [
         (janitor(0, vec![], vec![]), "start"),
@@ -147,7 +147,7 @@ fn what_is_no_janitor_is_refused() {
 }
 
 #[test]
-fn jobs_are_kept_with_how_far_they_are_until_they_are_done_or_cancelled() {
+fn jobs_and_progress_are_kept_until_done_or_cancelled() {
     let mut registry = TestRegistry::with_three_disks();
     let job = registry.job(5);
     assert_eq!((job.id, &*job.path, job.directory), (1, "/5", directory(5)));
@@ -180,7 +180,7 @@ fn jobs_are_kept_with_how_far_they_are_until_they_are_done_or_cancelled() {
 }
 
 #[test]
-fn a_collection_that_is_asked_for_again_begins_again() {
+fn repeated_collection_request_restarts_the_job() {
     let mut registry = TestRegistry::with_three_disks();
     let job = pb::PutJob { kind: JanitorTaskCollect.into(), ..restripe(5) };
     registry.refused(&Op::PutJob(job), UnsupportedVersion, "until all hosts are upgraded");
@@ -197,7 +197,7 @@ fn a_collection_that_is_asked_for_again_begins_again() {
 }
 
 #[test]
-fn a_job_is_to_restripe_a_directory() {
+fn invalid_and_excess_jobs_are_refused() {
     let mut registry = TestRegistry::with_three_disks();
     registry.refused(
         &Op::PutJob(pb::PutJob { kind: JanitorTaskScrub.into(), ..restripe(1) }),
@@ -223,7 +223,7 @@ fn bad_blocks_are_listed_until_they_are_forgotten() {
 }
 
 #[test]
-fn blocks_that_nobody_can_look_at_do_not_hide_the_others() {
+fn unrepairable_blocks_do_not_hide_other_reports() {
     let mut registry = TestRegistry::with_three_disks();
     let per_service = crate::health::REPORTED_PER_SERVICE_MAX as u64;
     let services = BAD_BLOCKS_PER_REPLY as u64 / per_service + 2;
@@ -245,7 +245,7 @@ fn blocks_that_nobody_can_look_at_do_not_hide_the_others() {
 }
 
 #[test]
-fn what_is_due_is_said_until_it_is_done() {
+fn pending_maintenance_is_reported_until_done() {
     let mut registry = TestRegistry::with_three_disks();
     registry.ok(&set_flags(&[1], DECOMMISSIONED));
     assert_eq!(
@@ -300,7 +300,7 @@ fn what_is_due_is_said_until_it_is_done() {
 }
 
 #[test]
-fn collection_is_named_when_it_falls_behind() {
+fn collection_is_reported_when_it_falls_behind() {
     let mut registry = TestRegistry::with_three_disks();
     let late = pb::JanitorTask { kind: JanitorTaskCollect.into(), seconds_late: 720, ..Default::default() };
     registry.report_work(7, vec![late.clone()], vec![]);
@@ -312,7 +312,7 @@ fn collection_is_named_when_it_falls_behind() {
 }
 
 #[test]
-fn files_without_redundancy_are_named_while_disks_are_missing() {
+fn files_without_redundancy_are_reported_while_disks_are_missing() {
     let mut registry = TestRegistry::with_three_disks();
     let count = |registry: &mut TestRegistry, files: u64, unreadable: u64, tasks: Vec<pb::JanitorTask>| {
         let at_risk = Some(pb::FilesAtRisk { files, unreadable });
@@ -338,7 +338,7 @@ fn files_without_redundancy_are_named_while_disks_are_missing() {
 }
 
 #[test]
-fn what_hosts_say_of_dead_bytes_and_read_only_disks_is_in_the_map() {
+fn reported_dead_bytes_and_read_only_state_reach_the_map() {
     let mut registry = TestRegistry::with_three_disks();
     registry.disks(|report| {
         report.read_only = report.id == 2;
@@ -354,7 +354,7 @@ fn what_hosts_say_of_dead_bytes_and_read_only_disks_is_in_the_map() {
 }
 
 #[test]
-fn a_disk_is_forgotten_when_it_is_given_up_gone_and_empty() {
+fn disk_is_forgotten_only_when_decommissioned_gone_and_empty() {
     let forget =
         |ids: &[u64]| Op::ForgetBlockServices(pb::ForgetBlockServices { block_services: ids.to_vec() });
     let empty = |id| vec![pb::JanitorTask { least_redundancy: NOTHING_AT_RISK, ..repair(id) }];
@@ -402,7 +402,7 @@ fn a_disk_is_forgotten_when_it_is_given_up_gone_and_empty() {
 }
 
 #[test]
-fn bytes_in_words() {
+fn byte_counts_are_formatted_with_units() {
     let words = [0, 1023, 1024, 1536, 99 << 10, 31 << 39, u64::MAX].map(crate::repairs::bytes);
     assert_eq!(words, ["0 B", "1023 B", "1.0 KiB", "1.5 KiB", "99.0 KiB", "15.5 TiB", "16.0 EiB"]);
 }

@@ -4,7 +4,7 @@
 //! its data directory to older programs and reports that in its heartbeats ([`eggs_proto::level`]).
 
 use eggs_machine::{Table, TableError};
-use eggs_proto::limits::{LEVEL, LEVEL_NEEDS, LEVEL_PAST};
+use eggs_proto::limits::{LEVEL, LEVEL_0_4_0, LEVEL_PAST};
 use eggs_proto::{RegistryError, ServiceError, StoreId, Time, pb};
 use pb::registry_command::Command;
 
@@ -31,8 +31,8 @@ pub(crate) fn reached(view: &dyn Table, level: u32, what: &str) -> Result<(), Re
 
 /// Returns the meta row for a level 4 command. Below that level, fails with the same error as replicas that
 /// do not know the command.
-pub(crate) fn meta_at_needs(view: &dyn Table) -> Result<pb::RegistryMetaRow, RequestAbort> {
-    let meta = schema::meta(view)?.filter(|meta| meta.level >= LEVEL_NEEDS);
+pub(crate) fn meta_at_level_0_4_0(view: &dyn Table) -> Result<pb::RegistryMetaRow, RequestAbort> {
+    let meta = schema::meta(view)?.filter(|meta| meta.level >= LEVEL_0_4_0);
     Ok(meta.ok_or_else(|| RegistryError::Malformed.with("command"))?)
 }
 

@@ -218,7 +218,7 @@ mod tests {
 
     /// RG-37.
     #[test]
-    fn a_limited_user_crowds_out_nobody() {
+    fn limited_user_cannot_crowd_out_others() {
         let mut table = teams();
         let mut health = Health::new(Time(0), Duration::ZERO);
         grant(&mut table, "ann", 1, UserRole::Writer);
@@ -306,7 +306,7 @@ mod tests {
 
     /// RG-37.
     #[test]
-    fn snapshots_are_those_of_granted_directories() {
+    fn snapshot_access_is_limited_to_granted_directories() {
         let mut table = teams();
         for (n, role) in [(1, UserRole::Reader), (2, UserRole::Writer), (3, UserRole::Admin)] {
             grant(&mut table, "ann", n, role);

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 
 use eggs_machine::{Table, TableError, Tx};
 use eggs_proto::flags::{LOST, STALE};
-use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::limits::LEVEL_0_4_0;
 use eggs_proto::locked::needs_secret;
 use eggs_proto::text::utc_minute;
 use eggs_proto::{Date, Message, RegistryError, ServiceError, Time, pb};
@@ -71,11 +71,7 @@ pub(crate) fn allow(view: &dyn Table, op: &pb::AllowLock) -> Result<Step, Reques
     // A legal hold has no date, but the map must show that there are locks.
     let until = op.until.max(1);
     if op.search != 0 {
-        crate::level::reached(
-            view,
-            eggs_proto::limits::LEVEL_DRIVES,
-            "ending the guards of broken locks is",
-        )?;
+        crate::level::reached(view, eggs_proto::limits::LEVEL_0_5_0, "ending the guards of broken locks is")?;
         return Ok(crate::health::log(Command::SearchLocks(pb::AllowLock { until, ..*op })));
     }
     let meta = meta_with_locks(view)?;
@@ -111,7 +107,7 @@ pub(crate) fn note_search(tx: &mut Tx<'_>, op: pb::AllowLock) -> Result<Reply, R
 }
 
 fn meta_with_locks(view: &dyn Table) -> Result<pb::RegistryMetaRow, RequestAbort> {
-    let meta = schema::meta(view)?.filter(|meta| meta.level >= LEVEL_NEEDS);
+    let meta = schema::meta(view)?.filter(|meta| meta.level >= LEVEL_0_4_0);
     Ok(meta.ok_or_else(|| RegistryError::Malformed.with("command"))?)
 }
 
@@ -223,8 +219,8 @@ mod tests {
     }
 
     #[test]
-    fn a_lock_only_rises_and_keeps_its_snapshot() {
-        let mut table = cluster_at(LEVEL_NEEDS);
+    fn lock_can_only_be_extended_and_keeps_its_snapshot() {
+        let mut table = cluster_at(LEVEL_0_4_0);
         let hours = |count: u64| NOW + count * HOUR;
         // Each case is a command, and the resulting end time of both the snapshot and its lock.
         for (command, ends) in [
@@ -245,8 +241,8 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_without_an_end_outlives_its_lock() {
-        let mut table = cluster_at(LEVEL_NEEDS);
+    fn snapshot_without_expiry_outlives_its_lock() {
+        let mut table = cluster_at(LEVEL_0_4_0);
         apply(&mut table, NOW, put(NOW, 0, 0));
         apply(&mut table, NOW, put(NOW, NOW + HOUR, NOW + HOUR));
         assert!(matches!(apply(&mut table, NOW + HOUR - 1, delete(false)), Reply::Error(_)));
@@ -257,7 +253,7 @@ mod tests {
 
     #[test]
     fn locks_wait_until_all_hosts_are_upgraded() {
-        let mut table = cluster_at(LEVEL_NEEDS - 1);
+        let mut table = cluster_at(LEVEL_0_4_0 - 1);
         assert!(crate::pins::request(&table, put(NOW, 0, NOW + HOUR)).is_err());
         apply(&mut table, NOW, put(NOW, 0, NOW + HOUR));
         assert_eq!(longest_lock(&table, Time(NOW)).unwrap(), None, "replicas of 0.3.0 store none");
@@ -265,7 +261,7 @@ mod tests {
 
     #[test]
     fn the_cluster_is_locked_until_the_last_object_lock_ends() {
-        let mut table = cluster_at(LEVEL_NEEDS);
+        let mut table = cluster_at(LEVEL_0_4_0);
         let lock_at = |table: &MemoryTable, now: u64| lock_text(&list_pins(table, Time(now)).unwrap());
         assert_eq!(lock_at(&table, NOW), None);
         for until in [NOW + 2 * HOUR, NOW + HOUR] {
@@ -281,7 +277,7 @@ mod tests {
         };
         assert_eq!([0, NOW + 2 * HOUR, NOW + 3 * HOUR].map(is_logged), [false, false, true]);
 
-        let mut older = cluster_at(LEVEL_NEEDS - 1);
+        let mut older = cluster_at(LEVEL_0_4_0 - 1);
         apply(&mut older, NOW, Command::RaiseObjectsLockedUntil(NOW + HOUR));
         assert_eq!(lock_at(&older, NOW), None, "replicas of 0.3.0 store nothing");
     }

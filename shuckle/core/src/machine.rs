@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 
 use eggs_machine::{ByRef, Machine, Outcome, Table, TableError, Tx};
-use eggs_proto::limits::{BLOCK_SERVICES_MAX, LEVEL_DRIVES, LEVEL_TARGETS, PROTOCOL_VERSION, REPLICAS};
+use eggs_proto::limits::{BLOCK_SERVICES_MAX, LEVEL_0_5_0, LEVEL_0_6_0, PROTOCOL_VERSION, REPLICAS};
 use eggs_proto::{
     BlockServiceId, ClusterId, Date, GroupId, Message, RegistryError, ServiceError, StoreId, Time, address,
     flags, pb,
@@ -113,8 +113,8 @@ fn apply_command(tx: &mut Tx<'_>, time: Time, command: &[u8]) -> Result<Outcome<
             doubts::follow_clock(tx, time, pb::FollowClock { date, unconfirmed_ns: 0 })
         }
         Some(Command::FollowClock(op)) => doubts::follow_clock(tx, time, op),
-        Some(Command::NoteBirthmarks(op)) => doubts::note_birthmarks(tx, op.marks),
-        Some(Command::NoteReign(is_new)) => doubts::note_reign(tx, time, is_new),
+        Some(Command::NoteBirthmarks(op)) => doubts::record_fingerprints(tx, op.marks),
+        Some(Command::NoteReign(is_new)) => doubts::record_leader_epoch(tx, time, is_new),
         Some(Command::SkipNumbers(op)) => {
             numbers::skip(tx, op).and_then(|reply| doubts::note_loss(tx, time).map(|_| reply))
         }
@@ -184,10 +184,10 @@ fn found(tx: &mut Tx<'_>, time: Time, op: &pb::FoundCluster) -> Result<Reply, Re
 fn raise_level(tx: &mut Tx<'_>, time: Time, op: pb::RaiseLevel) -> Result<Reply, RequestAbort> {
     let meta = schema::meta(tx)?.ok_or_else(founding)?;
     if op.level > meta.level {
-        if (meta.level + 1..=op.level).contains(&LEVEL_DRIVES) {
+        if (meta.level + 1..=op.level).contains(&LEVEL_0_5_0) {
             backups::settings::keep_review(tx, time)?;
         }
-        let begins_targets = (meta.level + 1..=op.level).contains(&LEVEL_TARGETS);
+        let begins_targets = (meta.level + 1..=op.level).contains(&LEVEL_0_6_0);
         let row = pb::RegistryMetaRow { level: op.level, ..meta };
         tx.put(schema::META, row.encode_to_vec())?;
         if begins_targets {

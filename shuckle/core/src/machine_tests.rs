@@ -173,7 +173,7 @@ fn with_stores() -> MemoryTable {
 }
 
 #[test]
-fn a_store_keeps_its_kind_and_its_beginning() {
+fn store_keeps_its_kind_and_registration_time() {
     let mut table = with_stores();
     let before = table.clone();
     assert_eq!(code(&apply(&mut table, 30, store(1, StoreCrossdir, "a"))), RegistryError::Conflict.code());
@@ -184,7 +184,7 @@ fn a_store_keeps_its_kind_and_its_beginning() {
 }
 
 #[test]
-fn a_host_is_drained_as_a_whole_and_what_is_new_on_it() {
+fn drain_covers_all_stores_of_a_host_including_new_ones() {
     let mut table = with_stores();
     let drain = |undo| Command::DrainHost(pb::DrainHost { host: "a".into(), undo });
     let draining = |table: &MemoryTable| -> Vec<u64> {
@@ -229,7 +229,7 @@ fn groups_have_known_stores_of_their_kind() {
 }
 
 #[test]
-fn nobody_founds_a_group_whose_members_have_changed() {
+fn group_is_not_founded_again_after_its_members_change() {
     let founders = |table: &MemoryTable| schema::group(table, GroupId(0)).unwrap().unwrap().founding;
     let mut table = with_stores();
     apply(&mut table, 30, groups(vec![founding(0, &[1, 2, 3])]));
@@ -264,7 +264,7 @@ fn a_replaced_store_is_forgotten_with_its_last_replica() {
 }
 
 #[test]
-fn a_second_disk_with_one_id_is_refused_with_all_that_came_with_it() {
+fn duplicate_disk_id_refuses_the_whole_command() {
     let mut table = MemoryTable::default();
     assert_eq!(code(&apply(&mut table, 1, put(vec![report(1)]))), 0);
     let before = table.clone();
@@ -275,7 +275,7 @@ fn a_second_disk_with_one_id_is_refused_with_all_that_came_with_it() {
 }
 
 #[test]
-fn what_people_set_stays_when_a_disk_moves() {
+fn admin_flags_survive_a_disk_move() {
     let mut table = MemoryTable::default();
     apply(&mut table, 1, put(vec![report(1)]));
     let set = pb::SetFlags {
@@ -295,7 +295,7 @@ fn what_people_set_stays_when_a_disk_moves() {
 }
 
 #[test]
-fn what_does_not_fit_is_refused_and_nothing_kept() {
+fn invalid_commands_are_refused_and_store_nothing() {
     let with = |change: fn(&mut pb::BlockServiceReport)| {
         let mut report = report(1);
         change(&mut report);

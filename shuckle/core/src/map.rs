@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use eggs_machine::{ByRef, Table, TableError};
-use eggs_proto::limits::{LEVEL_DRIVES, LEVEL_PLACEHOLDERS, STALE_AFTER};
+use eggs_proto::limits::{LEVEL_0_5_0, LEVEL_PLACEHOLDERS, STALE_AFTER};
 use eggs_proto::tiers::is_bucket;
 use eggs_proto::{BlockServiceId, GroupId, StoreId, Time, flags, pb};
 use eggs_rules::hardware::Hardware;
@@ -62,7 +62,7 @@ impl Health {
         });
         let meta = schema::meta(view)?.unwrap_or_default();
         let mut block_services: Vec<pb::BlockServiceInfo> = block_services.collect();
-        let knows_drives = meta.level >= LEVEL_DRIVES;
+        let knows_drives = meta.level >= LEVEL_0_5_0;
         if knows_drives {
             drives::arrange(&mut block_services, &devices);
         }
@@ -88,8 +88,7 @@ impl Health {
             grace_ns: meta.grace_ns,
             collection_paused: meta.collection_paused,
             has_quotas: meta.has_quotas,
-            has_object_locks: meta.objects_locked_until != 0
-                && meta.level >= eggs_proto::limits::LEVEL_DRIVES,
+            has_object_locks: meta.objects_locked_until != 0 && meta.level >= eggs_proto::limits::LEVEL_0_5_0,
             access: Some(access_of(&meta)),
             access_counts: Some(access_counts(view, now)?),
             now: now.0,

@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_killed_process_is_followed_by_the_next_one() {
+    fn killed_mount_process_is_replaced_by_its_successor() {
         let mut registry = TestRegistry::new(Duration::ZERO);
         registry.report(mount("a", "/m", 7), false);
         registry.report(mount("a", "/m", 8), false);
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_mount_is_away_and_then_forgotten() {
+    fn silent_mount_goes_offline_and_is_then_forgotten() {
         let mut registry = TestRegistry::new(Duration::ZERO);
         registry.report(mount("a", "/m", 7), false);
         registry.pass(MOUNT_AWAY_AFTER - SECOND);
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn silent_mounts_make_room_for_others() {
+    fn silent_mounts_are_evicted_when_the_list_is_full() {
         let mut registry = TestRegistry::new(Duration::ZERO);
         for n in 0..MOUNTS_MAX {
             assert_eq!(registry.report(mount("a", &format!("/{n:04}"), 1), false), registered());
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn reports_that_make_no_sense_are_refused() {
+    fn malformed_mount_reports_are_refused() {
         let mut registry = TestRegistry::new(Duration::ZERO);
         let long = "x".repeat(MOUNT_TEXT_BYTES_MAX + 1);
         let good = || mount("a", "/m", 7);

@@ -4,7 +4,7 @@
 //! hand out someone else's rights.
 
 use eggs_machine::Tx;
-use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::limits::LEVEL_0_4_0;
 use eggs_proto::{Message, RegistryError, ServiceError, pb};
 use pb::registry_command::Command;
 use pb::registry_reply::Result as Reply;
@@ -26,7 +26,7 @@ pub fn skip_command(restores: u32) -> bytes::Bytes {
 
 pub(crate) fn skip(tx: &mut Tx<'_>, op: pb::SkipNumbers) -> Result<Reply, RequestAbort> {
     let mut meta = schema::meta(tx)?.ok_or_else(founding)?;
-    if meta.level < LEVEL_NEEDS {
+    if meta.level < LEVEL_0_4_0 {
         // Older replicas do not know the command, and reply with this same error.
         return Err(RegistryError::Malformed.with("command").into());
     }

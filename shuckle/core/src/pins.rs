@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use eggs_machine::{ByRef, Table, TableError, Tx};
 use eggs_proto::limits::{
-    CLOCK_AHEAD_MAX, GRACE, LEVEL_DRIVES, LEVEL_NEEDS, PINS_MAX, SNAPSHOTS_BYTES_MAX, SNAPSHOTS_MAX,
+    CLOCK_AHEAD_MAX, GRACE, LEVEL_0_4_0, LEVEL_0_5_0, PINS_MAX, SNAPSHOTS_BYTES_MAX, SNAPSHOTS_MAX,
 };
 use eggs_proto::{Date, Message, RegistryError, ServiceError, Time, pb};
 use pb::registry_command::Command;
@@ -66,7 +66,7 @@ pub fn fence_purge(
     now: Time,
 ) -> Result<Option<pb::RegistryCommand>, TableError> {
     let is_due =
-        schema::meta(view)?.is_some_and(|meta| meta.level >= LEVEL_NEEDS && meta.purge_fence < until.0);
+        schema::meta(view)?.is_some_and(|meta| meta.level >= LEVEL_0_4_0 && meta.purge_fence < until.0);
     Ok(is_due.then_some(pb::RegistryCommand {
         command: Some(Command::RaisePurgeFence(now.0)),
         ..Default::default()
@@ -75,7 +75,7 @@ pub fn fence_purge(
 
 pub(crate) fn raise_fence(tx: &mut Tx<'_>, until: u64) -> Result<Reply, RequestAbort> {
     let mut meta = schema::meta(tx)?.ok_or_else(founding)?;
-    if meta.level < LEVEL_NEEDS {
+    if meta.level < LEVEL_0_4_0 {
         return Err(RegistryError::Malformed.with("command").into());
     }
     meta.purge_fence = meta.purge_fence.max(until);
@@ -86,7 +86,7 @@ pub(crate) fn raise_fence(tx: &mut Tx<'_>, until: u64) -> Result<Reply, RequestA
 /// Returns the date against which snapshots expire. No snapshot of a restored cluster expires before the
 /// review, because the restore may have run with a wrong clock, or in order to retrieve that snapshot.
 fn date_of_ends(view: &dyn Table, date: Date) -> Result<Date, TableError> {
-    let has_level = schema::meta(view)?.is_some_and(|meta| meta.level >= LEVEL_DRIVES);
+    let has_level = schema::meta(view)?.is_some_and(|meta| meta.level >= LEVEL_0_5_0);
     let unreviewed = schema::backup_settings(view)?.unreviewed.filter(|_| has_level);
     Ok(unreviewed.map_or(date, |restore| date.min(Date::uncorrected(Time(restore.cut)))))
 }
@@ -105,7 +105,7 @@ pub(crate) fn request(view: &dyn Table, command: Command) -> Result<Step, Reques
     if let Command::PutPin(op) = &command {
         validate::put_pin(op)?;
         if op.locks() {
-            reached(view, LEVEL_NEEDS, "locked snapshots are")?;
+            reached(view, LEVEL_0_4_0, "locked snapshots are")?;
         }
     }
     Ok(log(command))
@@ -116,16 +116,16 @@ pub(crate) fn put(tx: &mut Tx<'_>, now: Time, date: Date, op: pb::PutPin) -> Res
     let meta = schema::meta(tx)?.ok_or_else(founding)?;
     let mut pin = pb::Pin { made_at: now.0, successor: 0, ..op.pin.unwrap_or_default() };
     let lock = std::mem::take(&mut pin.locked_until);
-    if meta.level >= LEVEL_NEEDS {
+    if meta.level >= LEVEL_0_4_0 {
         locked::raise(&mut pin, lock);
     } else {
         pin.maker.clear();
     }
-    pin.is_protected &= meta.level >= LEVEL_NEEDS;
+    pin.is_protected &= meta.level >= LEVEL_0_4_0;
     if op.is_of_now {
         pin.instant = pin.instant.max(meta.purge_fence);
     }
-    if meta.level >= LEVEL_NEEDS && is_of_removed_export(tx, &pin)? {
+    if meta.level >= LEVEL_0_4_0 && is_of_removed_export(tx, &pin)? {
         return Err(RegistryError::NotFound.with("the export of this snapshot").into());
     }
     let lock_date = lock_date(tx, date)?;
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_is_of_the_last_three_quarters_of_the_grace() {
+    fn snapshot_instant_must_be_within_three_quarters_of_the_grace() {
         let mut table = upgraded_cluster();
         assert!(matches!(put(&mut table, pin("old", NOW.0 - 46 * MINUTE)), Reply::Error(_)));
         assert!(matches!(put(&mut table, pin("later", NOW.0 + 2 * MINUTE)), Reply::Error(_)));
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn it_goes_when_people_say_so_or_its_time_is_over() {
+    fn snapshot_ends_when_deleted_or_expired() {
         let mut table = upgraded_cluster();
         put(&mut table, pb::Pin { until: NOW.0 + 5, ..pin("short", NOW.0) });
         put(&mut table, pin("long", NOW.0));
@@ -263,17 +263,17 @@ mod tests {
 
     /// RG-37.
     #[test]
-    fn a_grant_removes_no_snapshot_that_was_stored_as_protected() {
+    fn grant_cannot_remove_a_protected_snapshot() {
         for (level, is_protected, is_by_grant, left) in [
-            (LEVEL_NEEDS, true, true, 1),
-            (LEVEL_NEEDS, true, false, 0),
-            (LEVEL_NEEDS, false, true, 0),
-            (LEVEL_NEEDS - 1, true, true, 0),
+            (LEVEL_0_4_0, true, true, 1),
+            (LEVEL_0_4_0, true, false, 0),
+            (LEVEL_0_4_0, false, true, 0),
+            (LEVEL_0_4_0 - 1, true, true, 0),
         ] {
             let mut table = cluster_at(level);
             let made = put(&mut table, pb::Pin { is_protected, ..pin("s", NOW.0) });
             let Reply::Pin(pb::Pin { name, directory, .. }) = made else { panic!("{made:?}") };
-            apply(&mut table, NOW.0, Command::RaiseLevel(pb::RaiseLevel { level: LEVEL_NEEDS }));
+            apply(&mut table, NOW.0, Command::RaiseLevel(pb::RaiseLevel { level: LEVEL_0_4_0 }));
             apply(
                 &mut table,
                 NOW.0,
@@ -285,10 +285,10 @@ mod tests {
 
     /// GC-14.
     #[test]
-    fn a_snapshot_of_now_that_a_purge_has_overtaken_is_of_the_fence() {
+    fn snapshot_of_now_overtaken_by_a_purge_moves_to_the_fence() {
         let [early, death, fence] = [3, 2, 1].map(|ago| Time(NOW.0 - ago));
-        assert_eq!(fence_purge(&cluster_at(LEVEL_NEEDS - 1), death, fence).unwrap(), None);
-        let mut table = cluster_at(LEVEL_NEEDS);
+        assert_eq!(fence_purge(&cluster_at(LEVEL_0_4_0 - 1), death, fence).unwrap(), None);
+        let mut table = cluster_at(LEVEL_0_4_0);
         let raise = fence_purge(&table, death, fence).unwrap().unwrap();
         apply(&mut table, fence.0, raise.command.unwrap());
         apply(&mut table, fence.0, Command::RaisePurgeFence(early.0));
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn they_wait_until_the_cluster_has_the_level() {
+    fn snapshots_require_the_cluster_level() {
         let mut table = MemoryTable::default();
         apply(&mut table, 1, founded(1, 1));
         let command = Command::PutPin(pb::PutPin { pin: Some(pin("a", NOW.0)), is_of_now: false });
@@ -333,9 +333,9 @@ mod tests {
     }
 
     #[test]
-    fn an_export_that_is_gone_gets_no_snapshot() {
+    fn removed_export_gets_no_snapshot() {
         let mut table = upgraded_cluster();
-        apply(&mut table, NOW.0, Command::RaiseLevel(pb::RaiseLevel { level: LEVEL_NEEDS }));
+        apply(&mut table, NOW.0, Command::RaiseLevel(pb::RaiseLevel { level: LEVEL_0_4_0 }));
         let export = pb::Export { id: 1, ..Default::default() };
         for name in [export.pin_name(NOW.0), "plain".to_owned()] {
             apply(

@@ -295,7 +295,7 @@ impl World {
 }
 
 #[test]
-fn groups_are_founded_when_there_are_hosts_enough() {
+fn groups_are_founded_once_there_are_enough_hosts() {
     let mut world = World::new(3);
     world.settle();
     world.host(1);
@@ -324,7 +324,7 @@ fn five_hosts() -> World {
 }
 
 #[test]
-fn a_silent_store_is_replaced_in_time_and_not_before() {
+fn silent_store_is_replaced_only_after_the_timeout() {
     let mut world = five_hosts();
     let dead = world.stores.iter().position(|store| store.host == 2 && store.kind == StoreShard).unwrap();
     let id = world.stores[dead].id;
@@ -347,7 +347,7 @@ fn a_silent_store_is_replaced_in_time_and_not_before() {
 }
 
 #[test]
-fn an_empty_disk_takes_the_place_of_the_old_at_once() {
+fn empty_store_replaces_the_old_one_immediately() {
     let mut world = World::new(3);
     world.host(1);
     world.host(2);
@@ -393,7 +393,7 @@ fn a_drained_host_is_emptied_when_others_can_take_it() {
 }
 
 #[test]
-fn what_people_choose_is_kept_while_it_is_well() {
+fn membership_chosen_by_an_admin_is_kept_while_healthy() {
     let mut world = five_hosts();
     let wanted = world.wanted(GroupId(0));
     let others =
@@ -408,7 +408,7 @@ fn what_people_choose_is_kept_while_it_is_well() {
 }
 
 #[test]
-fn fewer_replicas_that_people_forced_are_not_filled_up() {
+fn forced_lower_replica_count_is_not_filled_up() {
     let mut world = five_hosts();
     let ask = |world: &mut World, wanted: &[u64], force| {
         let op = pb::SetReplicas { group: 3, wanted: wanted.to_vec(), preferred: 0, force };
@@ -436,7 +436,7 @@ fn fewer_replicas_that_people_forced_are_not_filled_up() {
 }
 
 #[test]
-fn leaders_that_people_chose_lead_until_they_cannot() {
+fn leaders_chosen_by_an_admin_stay_until_they_cannot_lead() {
     let mut world = five_hosts();
     let chosen = world.stores.iter().find(|store| store.host == 2 && store.kind == StoreShard).unwrap().id;
     let groups: Vec<GroupId> =
@@ -470,7 +470,7 @@ fn a_host_whose_clock_is_off_leads_nothing() {
 }
 
 #[test]
-fn a_cluster_without_replication_moves_too() {
+fn unreplicated_cluster_is_balanced_too() {
     let mut world = World::new(1);
     world.settle();
     world.host(1);
@@ -543,7 +543,7 @@ fn happen(world: &mut World, event: ScenarioEvent) {
             world.stores.iter_mut().filter(|store| store.host == on).for_each(|s| s.up = false);
         }
         ScenarioEvent::Up(on) => {
-            world.stores.iter_mut().filter(|store| store.host == on).for_each(|s| s.up = true)
+            world.stores.iter_mut().filter(|store| store.host == on).for_each(|s| s.up = true);
         }
         ScenarioEvent::Drain(host, undo) => {
             world.ask(&Op::DrainHost(pb::DrainHost { host: format!("h{host}"), undo }));
@@ -576,7 +576,7 @@ proptest! {
     /// RG-15, RG-16: after any sequence of events, every plan is valid and the planner converges.
     #[test]
     #[ignore = "in the full suite"]
-    fn whatever_happens_the_planner_comes_to_rest(
+    fn planner_converges_after_any_events(
         replicas in prop_oneof![Just(1u32), Just(3), Just(5)],
         events in prop::collection::vec(happens(), 0..30),
     ) {

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use eggs_machine::{Table, Tx};
-use eggs_proto::limits::{LEVEL_NEEDS, REPLICAS};
+use eggs_proto::limits::{LEVEL_0_4_0, REPLICAS};
 use eggs_proto::text::count;
 use eggs_proto::{Message, RegistryError, ServiceError, Time, pb};
 use pb::StoreKind::{StoreCrossdir, StoreShard, StoreShuckle};
@@ -46,7 +46,7 @@ impl Health {
 
 /// Validates the request, and returns the row that it changes.
 fn checked(view: &dyn Table, op: pb::RaiseReplicas) -> Result<pb::RegistryMetaRow, RequestAbort> {
-    level::reached(view, LEVEL_NEEDS, "raising the number of replicas is")?;
+    level::reached(view, LEVEL_0_4_0, "raising the number of replicas is")?;
     if !REPLICAS.contains(&op.replicas) {
         let what = format_args!("{} replicas: there can be 1, 3 or 5", op.replicas);
         return Err(RegistryError::Malformed.with(what).into());

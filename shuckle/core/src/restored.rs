@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use eggs_machine::hash::StateHash;
 use eggs_machine::{MemoryTable, TableError, Tx, group};
-use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::limits::LEVEL_0_4_0;
 use eggs_proto::text::utc_minute;
 use eggs_proto::tiers::is_bucket;
 use eggs_proto::{BlockServiceId, ClusterId, Message, StoreId, Time, address, flags, pb};
@@ -136,7 +136,7 @@ pub fn rows(backup: &MemoryTable, restored: &Restored) -> Result<MemoryTable, Ta
 }
 
 fn meta(backup: &MemoryTable) -> Result<pb::RegistryMetaRow, TableError> {
-    let meta = schema::meta(backup)?.filter(|meta| meta.level >= LEVEL_NEEDS);
+    let meta = schema::meta(backup)?.filter(|meta| meta.level >= LEVEL_0_4_0);
     meta.ok_or_else(|| TableError("the backup has no registry".to_owned()))
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use eggs_machine::{Table, TableError, Tx};
 use eggs_proto::access::{Caller, Needs, Role};
-use eggs_proto::limits::{GRANT_PATH_BYTES_MAX, LEVEL_NEEDS, SHARE_LINK_LIFETIME_MAX};
+use eggs_proto::limits::{GRANT_PATH_BYTES_MAX, LEVEL_0_4_0, SHARE_LINK_LIFETIME_MAX};
 use eggs_proto::mac::Key;
 use eggs_proto::pass::Pass;
 use eggs_proto::{Date, InodeId, Message, RegistryError, ServiceError, Time, names, pb};
@@ -63,7 +63,7 @@ fn id_of(token_hash: &[u8]) -> u64 {
 
 /// Checks a request to add or remove a link.
 pub(crate) fn request(view: &dyn Table, command: Command) -> Result<Step, RequestAbort> {
-    level::reached(view, LEVEL_NEEDS, "share links are")?;
+    level::reached(view, LEVEL_0_4_0, "share links are")?;
     match &command {
         Command::AddShareLink(link) => validate(link)?,
         Command::RemoveShareLink(op) => drop(find(view, op)?),
@@ -248,7 +248,7 @@ mod tests {
 
     /// DB-5.
     #[test]
-    fn a_link_reads_as_its_maker_until_it_ends() {
+    fn link_reads_with_its_creators_rights_until_it_ends() {
         let mut table = teams();
         grant(&mut table, "ann", 1, UserRole::Admin);
         assert_eq!([1, 2].map(|token| share(&mut table, "ann", token, 10)), [0, 0]);
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn a_user_has_few_links_and_ended_ones_make_room() {
+    fn links_per_user_are_limited_and_ended_ones_are_evicted() {
         let mut table = teams();
         for token in 0..LINKS_OF_USER_MAX as u32 {
             assert_eq!(share(&mut table, "ann", token, 10), 0);
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_whole_login_has_links() {
+    fn links_require_a_login_with_full_rights() {
         let ann = Pass { name: "ann".to_owned(), role: Role::Writer, number: 4, id: 3, ..Pass::default() };
         let mut link = pb::ShareLink { user: "bob".to_owned(), ..Default::default() };
         bind(&mut link, &ann.caller(), false).unwrap();

@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_map_is_another_when_something_is_and_not_for_a_little_less_room() {
+    fn map_version_ignores_small_changes_in_free_space() {
         let map = |available_bytes, used_bytes| {
             let service = pb::BlockServiceInfo { id: 1, available_bytes, used_bytes, ..Default::default() };
             let map = pb::ClusterMapReply { block_services: vec![service], ..Default::default() };

@@ -40,7 +40,7 @@ fn repair(spans_done: u64, spans_total: u64, least_redundancy: u32) -> pb::Janit
 }
 
 #[test]
-fn the_janitors_that_are_alive_and_not_stuck_share() {
+fn live_janitors_that_are_not_stuck_get_shares() {
     let stuck = |host| pb::RegisterJanitor { stuck: true, ..janitor(host, vec![]) };
     let mut janitors = heard(["b", "c", "a"].map(|host| janitor(host, vec![])));
     assert_eq!(shares(&janitors, NOW), "a 1/3, b 0/3, c 2/3");
@@ -66,7 +66,7 @@ fn a_janitor_of_an_earlier_version_does_everything_or_nothing() {
 }
 
 #[test]
-fn only_the_first_janitor_calls_a_disk_empty() {
+fn only_the_first_janitor_can_report_a_disk_as_empty() {
     let empty = || vec![repair(5, 5, NOTHING_AT_RISK)];
     let least =
         |reports: [pb::RegisterJanitor; 2]| heard(reports).info(NOW).unwrap().tasks[0].least_redundancy;
@@ -86,7 +86,7 @@ fn only_the_first_janitor_calls_a_disk_empty() {
 }
 
 #[test]
-fn disks_that_are_equally_urgent_end_together() {
+fn equally_urgent_disks_finish_together() {
     let disk = |about, least_redundancy, bytes_total, bytes_per_second| pb::JanitorTask {
         about,
         bytes_total,
@@ -102,7 +102,7 @@ fn disks_that_are_equally_urgent_end_together() {
 }
 
 #[test]
-fn shared_tasks_add_up_and_the_others_are_those_of_the_chosen_janitor() {
+fn shared_tasks_add_up_and_others_come_from_the_chosen_janitor() {
     let task = |kind: pb::JanitorTaskKind, spans_done, state: &str| pb::JanitorTask {
         kind: kind.into(),
         spans_done,
@@ -166,7 +166,7 @@ fn with_upkeep(host: &str, tasks: Vec<pb::JanitorTask>) -> pb::RegisterJanitor {
 }
 
 #[test]
-fn janitors_of_0_3_0_get_no_share_of_upkeep() {
+fn janitors_of_0_3_0_get_no_maintenance_share() {
     let shares = |reports: [pb::RegisterJanitor; 3]| {
         let members = heard(reports).info(NOW).unwrap().members;
         members

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use eggs_machine::{Table, TableError, Tx};
-use eggs_proto::limits::LEVEL_TARGETS;
+use eggs_proto::limits::LEVEL_0_6_0;
 use eggs_proto::text::{count, size};
 use eggs_proto::tiers::is_bucket;
 use eggs_proto::{Message, flags, pb, policy};
@@ -19,7 +19,7 @@ const LARGE_FILE_BYTES: u64 = 4 << 20;
 
 /// Whether the registry stores targets, damage and the counters of disks.
 pub(crate) fn are_stored(view: &dyn Table) -> Result<bool, TableError> {
-    Ok(schema::meta(view)?.is_some_and(|meta| meta.level >= LEVEL_TARGETS))
+    Ok(schema::meta(view)?.is_some_and(|meta| meta.level >= LEVEL_0_6_0))
 }
 
 /// Returns the disks as their rows describe them, except those whose size is not known yet.

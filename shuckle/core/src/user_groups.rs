@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use eggs_machine::{Table, TableError, Tx};
-use eggs_proto::limits::{LEVEL_NEEDS, PASS_GRANTS_MAX};
+use eggs_proto::limits::{LEVEL_0_4_0, PASS_GRANTS_MAX};
 use eggs_proto::{Message, RegistryError, ServiceError, pb};
 use pb::registry_command::Command;
 use pb::registry_reply::Result as Reply;
@@ -26,7 +26,7 @@ const CHANGED_MAX: usize = 1024;
 
 /// Checks a request to change a group.
 pub(crate) fn request(view: &dyn Table, op: &pb::ChangeUserGroup) -> Result<Step, RequestAbort> {
-    level::reached(view, LEVEL_NEEDS, "groups are")?;
+    level::reached(view, LEVEL_0_4_0, "groups are")?;
     check(op)?;
     Ok(log(Command::ChangeUserGroup(op.clone())))
 }
@@ -45,7 +45,7 @@ fn check(op: &pb::ChangeUserGroup) -> Result<(), pb::Error> {
 }
 
 pub(crate) fn change(tx: &mut Tx<'_>, op: &pb::ChangeUserGroup) -> Result<Reply, RequestAbort> {
-    let mut meta = level::meta_at_needs(tx)?;
+    let mut meta = level::meta_at_level_0_4_0(tx)?;
     check(op)?;
     if op.remove.is_empty() && !op.deletes {
         join(tx, &op.name, &op.add)?;
@@ -227,7 +227,7 @@ pub(crate) mod tests {
     /// Like [`teams`], but at level 4.
     pub(crate) fn lab() -> MemoryTable {
         let mut table = teams();
-        apply(&mut table, 4, Command::RaiseLevel(pb::RaiseLevel { level: LEVEL_NEEDS }));
+        apply(&mut table, 4, Command::RaiseLevel(pb::RaiseLevel { level: LEVEL_0_4_0 }));
         table
     }
 
@@ -253,7 +253,7 @@ pub(crate) mod tests {
 
     /// RG-40, RG-25.
     #[test]
-    fn members_have_the_grants_of_their_groups_and_only_a_loss_ends_passes() {
+    fn members_inherit_group_grants_and_only_lost_rights_end_passes() {
         let mut table = lab();
         assert_eq!(group(&mut table, "lab + ann bob ann"), 0);
         assert_eq!(list(&table).unwrap().groups[0].members, ["ann", "bob"]);
@@ -280,7 +280,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_a_group_is_refused() {
+    fn invalid_group_changes_are_refused() {
         assert_eq!(group(&mut teams(), "lab + ann"), RegistryError::Malformed.code());
         let mut table = lab();
         grant(&mut table, ANONYMOUS, 0, UserRole::Reader);

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use eggs_machine::{ByRef, Table, TableError, Tx};
 use eggs_proto::access::Role;
-use eggs_proto::limits::{LEVEL_NEEDS, LEVEL_PLACEHOLDERS, USERS_MAX};
+use eggs_proto::limits::{LEVEL_0_4_0, LEVEL_PLACEHOLDERS, USERS_MAX};
 use eggs_proto::mac::Key;
 use eggs_proto::names;
 use eggs_proto::pass::{EPOCHS_GOOD, Pass};
@@ -48,7 +48,7 @@ pub(crate) fn add(tx: &mut Tx<'_>, time: Time, op: &pb::AddUser) -> Result<Reply
         number: meta.users_added,
         ..Default::default()
     };
-    if meta.level >= LEVEL_NEEDS {
+    if meta.level >= LEVEL_0_4_0 {
         user.owner = op.owner;
         accounts::set_expiry(&mut meta, &mut user, Date::uncorrected(time), op.expires_at);
     }
@@ -100,7 +100,7 @@ pub(crate) fn set_role(tx: &mut Tx<'_>, op: &pb::SetRole) -> Result<Reply, Reque
 
 /// Checks a request for a new login.
 pub(crate) fn request_renewal(view: &dyn Table, op: &pb::RenewUser) -> Result<Step, RequestAbort> {
-    reached(view, LEVEL_NEEDS, "renewing a login is")?;
+    reached(view, LEVEL_0_4_0, "renewing a login is")?;
     validate::renew_user(op)?;
     Ok(log(pb::registry_command::Command::RenewUser(op.clone())))
 }
@@ -135,7 +135,7 @@ pub(crate) fn renew(tx: &mut Tx<'_>, date: Date, op: &pb::RenewUser) -> Result<R
 
 /// Invalidates a user's passes. The login stays valid, so its hash is not added to the list of removed users.
 pub(crate) fn renumber(meta: &mut pb::RegistryMetaRow, user: &mut pb::UserRow) {
-    if meta.level >= LEVEL_NEEDS {
+    if meta.level >= LEVEL_0_4_0 {
         user.id = id_of(user);
     }
     end_passes(meta, user.number, Bytes::new());
@@ -251,7 +251,7 @@ pub(crate) fn pass_of(
         grants: user_groups::grants_of(view, user)?,
         ..Pass::default()
     };
-    if meta.level >= LEVEL_NEEDS {
+    if meta.level >= LEVEL_0_4_0 {
         pass.id = id_of(user);
         pass.owner = user.owner;
         if pass.caller().role_in(&[]) < Role::Reader {
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn a_login_gives_a_pass_to_those_who_know_its_secret() {
+    fn login_yields_a_pass_only_with_its_secret() {
         let mut table = upgraded_cluster();
         assert_eq!(apply(&mut table, 3, add("ann", b"one")), authority());
         assert_eq!(apply(&mut table, 4, add("ann", b"one")), authority(), "its answer was lost");
@@ -330,7 +330,7 @@ mod tests {
 
     /// RG-25.
     #[test]
-    fn the_passes_of_a_removed_user_end_with_it() {
+    fn removing_a_user_invalidates_its_passes() {
         let mut table = upgraded_cluster();
         apply(&mut table, 3, add("ann", b"one"));
         let old = pass(&table, "ann", "one").unwrap();
@@ -352,7 +352,7 @@ mod tests {
 
     /// RG-25.
     #[test]
-    fn another_role_ends_the_passes_and_keeps_the_login() {
+    fn role_change_invalidates_passes_but_keeps_the_login() {
         let mut table = upgraded_cluster();
         apply(&mut table, 3, add("ann", b"one"));
         let old = pass(&table, "ann", "one").unwrap();
@@ -376,7 +376,7 @@ mod tests {
 
     /// RG-25.
     #[test]
-    fn a_new_login_ends_the_old_one_and_keeps_the_grants() {
+    fn renewed_login_invalidates_the_old_one_and_keeps_grants() {
         let mut table = upgraded_cluster();
         apply(&mut table, 3, add("ann", b"one"));
         for user in ["ann", names::ANONYMOUS] {
@@ -427,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_user_is_refused() {
+    fn malformed_users_are_refused() {
         let mut table = upgraded_cluster();
         let before = table.clone();
         let Command::AddUser(good) = add("ann", b"one") else { return };

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use eggs_machine::{Table, TableError, Tx};
-use eggs_proto::limits::{LEVEL_NEEDS, PASS_WAYS_MAX, WAY_MAX};
+use eggs_proto::limits::{LEVEL_0_4_0, PASS_WAYS_MAX, WAY_MAX};
 use eggs_proto::pass::Pass;
 use eggs_proto::{InodeId, Message, pb};
 use pb::AreaState;
@@ -50,7 +50,7 @@ pub fn of_pass(view: &dyn Table, pass: &Pass) -> Result<Vec<pb::Area>, TableErro
 /// # Errors
 /// If the table cannot be read.
 pub fn missing(view: &dyn Table) -> Result<Vec<pb::Area>, TableError> {
-    if schema::meta(view)?.is_none_or(|meta| meta.level < LEVEL_NEEDS) {
+    if schema::meta(view)?.is_none_or(|meta| meta.level < LEVEL_0_4_0) {
         return Ok(Vec::new());
     }
     let mut areas = schema::areas(view)?;
@@ -72,7 +72,7 @@ pub fn command(areas: Vec<pb::Area>) -> pb::RegistryCommand {
 
 /// Puts the new way before the stored one. If the result is too long, the oldest directories are dropped.
 pub(crate) fn set(tx: &mut Tx<'_>, op: pb::AreaList) -> Result<Reply, RequestAbort> {
-    level::meta_at_needs(tx)?;
+    level::meta_at_level_0_4_0(tx)?;
     for pb::Area { number, mut way, .. } in op.areas {
         let Some(mut area) = schema::area(tx, number)? else { continue };
         area.way.retain(|directory| !way.contains(directory));
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pass_has_the_directories_that_lead_or_led_to_its_areas() {
+    fn pass_includes_current_and_former_ancestors_of_its_areas() {
         let mut table = lab();
         assert!(pass(&table, "ann").ways.is_empty());
         grant(&mut table, "ann", 5, UserRole::Writer);

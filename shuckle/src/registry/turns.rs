@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn each_write_sees_the_one_before_also_if_its_caller_has_left() {
+    async fn each_write_sees_the_previous_one_even_if_its_caller_gave_up() {
         let folder = tempfile::tempdir().unwrap();
         let store = StoreId(1);
         let directory = folder.path().to_owned();

@@ -236,7 +236,7 @@ async fn a_repeated_write_gets_its_first_answer_and_changes_nothing() {
 }
 
 #[test]
-fn no_write_is_left_out() {
+fn repeat_test_covers_every_write_operation() {
     // Try each field number with an empty message.
     let requests = (2..1000u16).filter_map(|number| {
         let key = number << 3 | 2;

@@ -54,7 +54,7 @@ async fn leader(shuckles: &[Shuckle]) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn three_found_one_cluster_and_bear_the_loss_of_one() {
+async fn three_replicas_form_one_cluster_and_survive_losing_one() {
     let root = tempfile::tempdir().unwrap();
     let (mut listeners, _, peers) = three_listeners().await;
     let mut shuckles = Vec::new();
@@ -125,7 +125,7 @@ async fn three_found_one_cluster_and_bear_the_loss_of_one() {
 /// RG-31. For all the isolated leader knows, the others have elected a new leader that has created the
 /// invitation.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_leader_that_is_cut_off_refuses_no_write_by_its_rows() {
+async fn isolated_leader_does_not_refuse_writes_from_stale_rows() {
     let root = tempfile::tempdir().unwrap();
     let (listeners, _, peers) = three_listeners().await;
     let mut shuckles = Vec::new();
@@ -150,7 +150,7 @@ async fn a_leader_that_is_cut_off_refuses_no_write_by_its_rows() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn three_that_have_all_moved_find_one_another() {
+async fn replicas_find_each_other_after_all_have_moved() {
     let root = tempfile::tempdir().unwrap();
     let mut cluster = None;
     for _ in 0..2 {
@@ -169,7 +169,7 @@ async fn three_that_have_all_moved_find_one_another() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_peer_with_another_secret_is_told_so() {
+async fn peer_with_a_different_secret_gets_a_clear_error() {
     let root = tempfile::tempdir().unwrap();
     let (mut listeners, addresses, peers) = three_listeners().await;
     let secret = SecretSource::Given(Secret::from_bytes([6; 32]));

@@ -42,7 +42,7 @@ fn place(map: &pb::ClusterMapReply, group: u32) -> &pb::GroupPlace {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_is_founded_registered_and_found_again() {
+async fn founded_cluster_and_registrations_survive_a_restart() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("shuckle");
     let shuckle = Shuckle::start(&path).await;
@@ -91,7 +91,7 @@ async fn a_cluster_is_founded_registered_and_found_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_not_allowed_is_refused() {
+async fn unauthorized_and_malformed_requests_are_refused() {
     let directory = tempfile::tempdir().unwrap();
     let shuckle = Shuckle::start(directory.path()).await;
     let registry = shuckle.join(Some(SECRET)).await;
@@ -151,7 +151,7 @@ async fn what_is_not_allowed_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_is_silent_becomes_stale_and_comes_back() {
+async fn silent_daemons_become_stale_and_recover() {
     let directory = tempfile::tempdir().unwrap();
     let shuckle = Shuckle::start(directory.path()).await;
     let registry = shuckle.join(Some(SECRET)).await;
@@ -191,7 +191,7 @@ async fn who_is_silent_becomes_stale_and_comes_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_page_and_the_api_say_what_is() {
+async fn dashboard_and_api_report_the_cluster_state() {
     let directory = tempfile::tempdir().unwrap();
     let shuckle = Shuckle::start(directory.path()).await;
     let registry = shuckle.join(Some(SECRET)).await;
@@ -297,7 +297,7 @@ async fn a_second_service_on_the_directory_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn settings_that_do_not_fit_are_refused_in_one_line() {
+async fn invalid_settings_are_refused_in_one_line() {
     let directory = tempfile::tempdir().unwrap();
     let listener = listener().await;
     let address = listener.local_addr().unwrap();
@@ -362,7 +362,7 @@ async fn a_closed_cluster_gives_passes_to_users_and_the_secret_to_invited_hosts(
 
 /// RG-27: an attacker may have created logins and invitations with the old secret.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_secret_ends_logins_and_invitations() {
+async fn new_secret_invalidates_logins_and_invitations() {
     let directory = tempfile::tempdir().unwrap();
     let open = async |secret: [u8; 32]| {
         let listener = listener().await;

@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_build_has_a_short_name_and_programs() {
+    fn parse_requires_valid_name_and_eggsctl_binary() {
         let folder = tempfile::tempdir().unwrap();
         let text = format!("new={}", folder.path().display());
         assert!(Build::parse(&text).unwrap_err().contains("eggsctl"));

@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_median_is_in_the_middle() {
+    fn median_handles_empty_odd_and_even_inputs() {
         assert!(median(&[]).is_nan());
         assert_eq!(median(&[3.0]), 3.0);
         assert_eq!(median(&[3.0, 1.0, 2.0]), 2.0);
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_counter_is_the_sum_of_its_labels() {
+    fn counter_is_summed_over_label_sets() {
         let page = "# TYPE a_total counter\na_total{group=\"1\"} 3\na_total{group=\"{}\"} 4\na_totals 9\nb_total 2\n";
         assert_eq!(
             (sum(page, "a_total"), sum(page, "b_total"), sum(page, "c_total")),
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn this_process_uses_cpu_and_memory() {
+    fn cpu_and_memory_of_own_process_can_be_read() {
         assert!(cpu_seconds("self").unwrap() >= 0.0);
         assert!(!thread_cpu_seconds(std::process::id()).unwrap().is_empty());
         assert!(machine_cpu_seconds().unwrap() > 0.0);

@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn the_json_has_the_agreed_shape() {
+    fn json_output_has_stable_format() {
         let mut report = report("meta", &[""]);
         let sample = |value| Sample { value, cpu_per_unit: Some(value / 1e9) };
         report.row("create_empty", 16, "ops/s", &[sample(6000.0), sample(4000.0), sample(5000.4)]);
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn a_count_is_judged_by_its_median_and_a_rate_is_not_judged() {
+    fn bounds_apply_to_median_of_counts_but_not_to_rates() {
         let judged = |build, fsyncs: [f64; 3]| {
             let mut report = report("meta", &[build]);
             report.row("mkdir_fsyncs", 1, "/op", &fsyncs.map(Sample::from));
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn figures_keep_four_digits() {
+    fn results_are_rounded_to_four_significant_digits() {
         assert_eq!(rounded(123_456.0), 123_500.0);
         assert_eq!(rounded(0.001_234_56), 0.001_235);
         assert_eq!(rounded(0.0), 0.0);

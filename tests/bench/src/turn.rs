@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn builds_work_one_at_a_time_and_go_on_when_one_has_ended() {
+    async fn builds_run_one_at_a_time_and_continue_after_one_finishes() {
         let worked = &RefCell::new(String::new());
         let work = async |(turn, (name, turns)): (Turn, (char, u32))| {
             for _ in 0..turns {
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_shared_run_is_divided() {
+    fn run_is_sliced_only_with_several_builds() {
         let slices = |builds, time| Turn::among(builds)[0].slices(time).collect::<Vec<_>>();
         assert_eq!(slices(1, 8 * SLICE), [8 * SLICE]);
         assert_eq!(slices(2, 8 * SLICE), [SLICE; 8]);

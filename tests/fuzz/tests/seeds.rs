@@ -7,7 +7,7 @@ use eggs_fuzz::TARGETS;
 const DAMAGED_BYTES_MAX: usize = 100;
 
 #[test]
-fn every_target_accepts_its_seeds_and_survives_their_damage() {
+fn targets_accept_seeds_and_survive_corrupted_seeds() {
     for target in TARGETS {
         let seeds = (target.seeds)();
         assert!(!seeds.is_empty(), "{}", target.name);

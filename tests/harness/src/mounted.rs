@@ -20,7 +20,7 @@ const CONNECTIONS: &str = "/sys/fs/fuse/connections";
 const LIMIT: Duration = Duration::from_secs(240);
 /// Timeout for stopping a mount. It exceeds the time that a mount waits for programs that use it. Other tests
 /// create network namespaces, each of which also keeps the mount in use.
-const END: Duration = Duration::from_secs(90);
+const STOP_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Aborts a mount after a timeout, unless it is dropped first.
 #[derive(Debug)]
@@ -208,7 +208,7 @@ impl MountedDirectory {
     /// If it does not unmount and exit with code 0.
     pub fn stop(mut self) {
         self.process.signal(Signal::TERM);
-        let status = self.process.wait(END);
+        let status = self.process.wait(STOP_TIMEOUT);
         assert!(status.success() && !is_mounted(&self.mountpoint), "{status}: {}", self.process.said());
     }
 }

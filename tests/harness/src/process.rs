@@ -8,23 +8,23 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 
 /// Polling interval for events that cannot be waited on.
-const LOOK_INTERVAL: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// How long to wait for output that is still in the pipes of an exited process. The wait is bounded because
 /// its children may keep the pipes open forever.
-const LAST_WORDS: Duration = Duration::from_secs(2);
+const OUTPUT_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A running program. Killed with SIGKILL when dropped.
 #[derive(Debug)]
 pub struct Process {
     name: String,
     child: Child,
-    said: Arc<Said>,
+    said: Arc<CapturedOutput>,
     status: Option<ExitStatus>,
 }
 
 #[derive(Debug, Default)]
-struct Said {
+struct CapturedOutput {
     state: Mutex<State>,
     changed: Condvar,
 }
@@ -36,7 +36,7 @@ struct State {
     ended: usize,
 }
 
-impl Said {
+impl CapturedOutput {
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -79,7 +79,7 @@ impl Process {
     pub fn spawn(name: &str, command: &mut Command) -> Process {
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().unwrap_or_else(|error| panic!("{name}: {error}"));
-        let said = Arc::new(Said::default());
+        let said = Arc::new(CapturedOutput::default());
         said.listen(child.stdout.take().expect("stdout"));
         said.listen(child.stderr.take().expect("stderr"));
         Process { name: name.to_owned(), child, said, status: None }
@@ -92,7 +92,7 @@ impl Process {
     /// Returns all output so far, from both stdout and stderr.
     pub fn said(&self) -> String {
         if self.status.is_some() {
-            self.try_wait_for(LAST_WORDS, |_| None::<()>);
+            self.try_wait_for(OUTPUT_DRAIN_TIMEOUT, |_| None::<()>);
         }
         self.said.state().lines.join("\n")
     }
@@ -176,7 +176,7 @@ impl Process {
                 return status;
             }
             assert!(Instant::now() < deadline, "{} does not end; it said:\n{}", self.name, self.said());
-            std::thread::sleep(LOOK_INTERVAL);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 

@@ -21,7 +21,7 @@ pub fn shrink<T: Clone>(mut steps: Vec<T>, mut fail: impl FnMut(&[T]) -> bool) -
 }
 
 #[test]
-fn steps_that_do_not_matter_are_left_out() {
+fn shrink_removes_irrelevant_steps() {
     let fail = |steps: &[u32]| steps.contains(&17) && steps.contains(&60);
     assert_eq!(shrink((0..100).collect(), fail), [17, 60]);
 }

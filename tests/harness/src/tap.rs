@@ -19,7 +19,7 @@ const FRAME_BYTES_MAX: usize = 1 << 17;
 /// Socket buffer for packets that arrive while another is being searched.
 const BUFFER_BYTES: usize = 64 << 20;
 /// How often the stop flag is checked when there is no traffic.
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The source and destination addresses of a packet.
 pub type Way = (Ipv4Addr, Ipv4Addr);
@@ -37,7 +37,7 @@ impl Tap {
         let socket =
             socket_with(AddressFamily::PACKET, SocketType::RAW, SocketFlags::CLOEXEC, Some(eth::ALL))
                 .expect("a packet socket");
-        set_socket_timeout(&socket, Timeout::Recv, Some(LOOK_INTERVAL)).expect("a timeout");
+        set_socket_timeout(&socket, Timeout::Recv, Some(POLL_INTERVAL)).expect("a timeout");
         set_socket_recv_buffer_size_force(&socket, BUFFER_BYTES).expect("a buffer");
         let words: Vec<String> = words.iter().map(|&word| word.to_owned()).collect();
         let stop = Arc::new(AtomicBool::new(false));

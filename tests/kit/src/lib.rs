@@ -11,4 +11,4 @@ pub use alone::passed_alone;
 pub use buckets::{BucketServer, Software};
 pub use home::{Home, replace_environment};
 pub use ports::{reserve_port, reserve_ports};
-pub use proxy::{Asked, Fault, Proxy};
+pub use proxy::{Fault, ProxiedRequest, Proxy};

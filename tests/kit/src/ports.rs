@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reserved_port_serves_its_test_and_no_other() {
+    fn reserved_port_can_be_listened_on_but_not_reserved_again() {
         let address = reserve_port();
         for _ in 0..2 {
             assert!(hold(address).is_none());

@@ -14,7 +14,7 @@ const BURST: Duration = Duration::from_millis(10);
 
 /// The details of a request that are passed to a rule.
 #[derive(Debug, Clone)]
-pub struct Asked {
+pub struct ProxiedRequest {
     pub method: String,
     /// The request's path and query.
     pub target: String,
@@ -22,7 +22,7 @@ pub struct Asked {
     pub has_md5: bool,
 }
 
-impl Asked {
+impl ProxiedRequest {
     pub fn is_listing(&self) -> bool {
         self.target.contains("list-type=") || self.target.contains("comp=list")
     }
@@ -48,7 +48,7 @@ pub enum Fault {
     Edited(fn(&str) -> String),
 }
 
-type Rule = Box<dyn FnMut(&Asked) -> Fault + Send>;
+type Rule = Box<dyn FnMut(&ProxiedRequest) -> Fault + Send>;
 
 struct Shared {
     behind: SocketAddr,
@@ -104,7 +104,7 @@ impl Proxy {
     ///
     /// # Panics
     /// If an earlier rule has panicked.
-    pub fn set_rule(&self, rule: impl FnMut(&Asked) -> Fault + Send + 'static) {
+    pub fn set_rule(&self, rule: impl FnMut(&ProxiedRequest) -> Fault + Send + 'static) {
         *self.shared.rule.lock().expect("a rule") = Box::new(rule);
     }
 
@@ -187,7 +187,7 @@ impl Shared {
         loop {
             let request = Head::read(&mut from_near)?;
             let accepts_gzip = request.value("accept-encoding") == Some("gzip");
-            let asked = Asked {
+            let asked = ProxiedRequest {
                 method: request.word(0).to_owned(),
                 target: request.word(1).to_owned(),
                 accepts_gzip,

@@ -30,7 +30,7 @@ impl Protocol {
     }
 
     /// Starts every transaction that has its locks.
-    pub(crate) fn start_what_can(&self, state: &mut State) {
+    pub(crate) fn start_ready_transactions(&self, state: &mut State) {
         for transaction in state.driver.queue.clone().into_iter().map(usize::from) {
             let Phase::Queued { cleared } = state.driver.jobs[transaction].phase else { continue };
             if !self.has_locks(state, transaction) {
@@ -42,14 +42,14 @@ impl Protocol {
                     state.send(transaction, self.first_step_of_undelete_or_purge(transaction));
                 }
                 Op::Move { .. } | Op::Exchange { .. } if cleared => state.send(transaction, Step::LockEdge),
-                Op::Move { .. } | Op::Exchange { .. } => self.read_anew(state, transaction),
+                Op::Move { .. } | Op::Exchange { .. } => self.restart_read(state, transaction),
             }
         }
     }
 
     // ---- reading ancestors and clearing moves ----
 
-    fn read_anew(&self, state: &mut State, transaction: Transaction) {
+    fn restart_read(&self, state: &mut State, transaction: Transaction) {
         let mut parents = self.scenario.new_parents(transaction).into_iter();
         let (Some(at), then) = (parents.next(), parents.next()) else { return };
         state.driver.jobs[transaction].phase = Phase::Reading { at, read: 0, changed: 0, then };
@@ -109,7 +109,7 @@ impl Protocol {
         if !unchecked && (behind || self.is_blocked(state, read)) {
             state.driver.jobs[transaction] = Job { phase: Phase::Waiting, waits: Some(read) };
         } else if read & changed != 0 && !unchecked && !self.is(ForgetWhatWasOver) {
-            self.read_anew(state, transaction);
+            self.restart_read(state, transaction);
         } else if let Some(reply) = refusal {
             self.refuse(state, transaction, reply);
         } else {
@@ -255,7 +255,7 @@ impl Protocol {
                 !self.is_blocked(state, ancestors) && !self.waits_behind(state, other)
             };
             for other in (0..state.begun).filter(free).collect::<Vec<_>>() {
-                self.read_anew(state, other);
+                self.restart_read(state, other);
             }
         }
     }
@@ -263,7 +263,7 @@ impl Protocol {
     /// Releases the locks of a transaction.
     fn release(&self, state: &mut State, transaction: Transaction) {
         state.driver.queue.retain(|&t| usize::from(t) != transaction);
-        self.start_what_can(state);
+        self.start_ready_transactions(state);
     }
 
     // ---- applied log entries ----
@@ -298,25 +298,25 @@ impl Protocol {
     /// Handles a takeover by another driver after this driver read its view.
     pub(crate) fn on_replaced(&self, state: &mut State) {
         if !self.is(IgnoreReplaced) {
-            self.make_anew(state);
+            self.restart_driver(state);
         }
     }
 
     // ---- recovery ----
 
     /// Lets another host take over while the old driver keeps running, unaware that it was replaced.
-    pub(crate) fn leave_behind(&self, state: &mut State) {
+    pub(crate) fn depose_driver(&self, state: &mut State) {
         let earlier = state.lost.take().map_or([0; TRANSACTIONS_MAX], |lost| lost.sent);
         let mut sent = [0; TRANSACTIONS_MAX];
         for ((sent, earlier), steps) in sent.iter_mut().zip(earlier).zip(&mut state.steps) {
             *sent = earlier | std::mem::take(&mut steps.sent);
         }
         state.lost = Some(Box::new(Lost { driver: state.driver.clone(), sent }));
-        self.make_anew(state);
+        self.restart_driver(state);
     }
 
     /// Discards the current driver, or the attempt to create one, and begins a new attempt.
-    pub(crate) fn make_anew(&self, state: &mut State) {
+    pub(crate) fn restart_driver(&self, state: &mut State) {
         if self.is(LateView) && matches!(state.driver.stage, Stage::Viewing { .. }) {
             state.dormant = true;
         }
@@ -346,6 +346,6 @@ impl Protocol {
                 self.forget(state, transaction);
             }
         }
-        self.start_what_can(state);
+        self.start_ready_transactions(state);
     }
 }

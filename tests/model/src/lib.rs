@@ -332,7 +332,7 @@ impl Model for Protocol {
                 state.begun += 1;
                 let begin = |state: &mut State| {
                     self.join(state, transaction, false);
-                    self.start_what_can(state);
+                    self.start_ready_transactions(state);
                 };
                 // A driver that has not started yet will find the transaction in its rows.
                 if matches!(state.driver.stage, Stage::Made { .. }) {
@@ -347,11 +347,11 @@ impl Model for Protocol {
             Action::Apply(proposal) => self.apply(&mut state, proposal),
             Action::Crash => {
                 state.crashes += 1;
-                self.make_anew(&mut state);
+                self.restart_driver(&mut state);
             }
             Action::Depose => {
                 state.crashes += 1;
-                self.leave_behind(&mut state);
+                self.depose_driver(&mut state);
             }
             Action::LostReads(transaction) => state.as_lost(|state| self.read(state, transaction)),
             Action::LostDecides(transaction) => state.as_lost(|state| self.decide(state, transaction)),
@@ -364,7 +364,7 @@ impl Model for Protocol {
                 state.driver = Driver::new(state.driver.attempt, Stage::Viewing { view: None });
             }
         }
-        self.drop_what_cannot_count(&mut state);
+        self.drop_stale_proposals(&mut state);
         Protocol::drop_idle_messages(&mut state);
         state.as_lost(Protocol::drop_idle_messages);
         state

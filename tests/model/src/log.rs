@@ -32,7 +32,7 @@ impl Protocol {
     }
 
     /// Drops the proposals of replaced drivers, which can have no effect any more.
-    pub(crate) fn drop_what_cannot_count(&self, state: &mut State) {
+    pub(crate) fn drop_stale_proposals(&self, state: &mut State) {
         let number = state.number;
         state.proposals.retain(|&proposal| self.counts(number, proposal));
     }

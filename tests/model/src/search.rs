@@ -81,8 +81,8 @@ pub fn search<M: Model>(model: &M, states_max: usize) -> SearchResult {
         depth += 1;
     }
     let endless = Check::Terminates.violated("a run that never ends");
-    let circle = search.circle().map(|at| trace(model, &search.parents, at, &endless));
-    search.found(depth, circle)
+    let cycle = search.cycle().map(|at| trace(model, &search.parents, at, &endless));
+    search.found(depth, cycle)
 }
 
 #[derive(Debug)]
@@ -100,7 +100,7 @@ impl<A> Search<A> {
 
     /// Finds a state that is on a cycle or reachable from one, by repeatedly removing states without incoming
     /// edges. Any state that remains qualifies.
-    fn circle(&self) -> Option<usize> {
+    fn cycle(&self) -> Option<usize> {
         let mut coming = vec![0u32; self.parents.len()];
         let mut starts = vec![0u32; self.parents.len() + 1];
         for &(from, to) in &self.edges {
@@ -191,12 +191,12 @@ mod tests {
     }
 
     #[test]
-    fn all_is_seen_the_shortest_way_is_told_and_circles_are_found() {
+    fn search_visits_all_states_and_finds_shortest_traces_and_cycles() {
         let all = search(&Steps { bad: 20, back: false }, 100);
         assert_eq!((all.states, all.ends, all.counterexample), (10, 1, None));
         let bad = search(&Steps { bad: 5, back: false }, 100).counterexample.unwrap();
         assert_eq!(bad.message.lines().count(), 5, "{bad:?}");
-        let circle = search(&Steps { bad: 20, back: true }, 100).counterexample.unwrap();
-        assert_eq!(circle.check, Check::Terminates);
+        let cycle = search(&Steps { bad: 20, back: true }, 100).counterexample.unwrap();
+        assert_eq!(cycle.check, Check::Terminates);
     }
 }

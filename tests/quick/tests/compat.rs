@@ -36,7 +36,7 @@ fn assert_as_stored(release: &str, name: &str, up: &Up, ctl: &Ctl) {
 }
 
 /// Opens a copy of a stored cluster and compares it with its recorded description.
-fn opens_whole(release: &str, name: &str) {
+fn assert_opens_intact(release: &str, name: &str) {
     let scratch = scratch();
     let data = scratch.path().join(name);
     unpack_cluster(release, name, &data);
@@ -66,69 +66,69 @@ fn opens_whole(release: &str, name: &str) {
 }
 
 #[test]
-fn a_killed_cluster_of_0_1_0_opens_whole() {
-    opens_whole("0.1.0", "one-killed");
+fn killed_cluster_from_0_1_0_opens_intact() {
+    assert_opens_intact("0.1.0", "one-killed");
 }
 
 #[test]
-fn a_killed_cluster_of_0_2_0_opens_whole() {
-    opens_whole("0.2.0", "one-killed");
+fn killed_cluster_from_0_2_0_opens_intact() {
+    assert_opens_intact("0.2.0", "one-killed");
 }
 
 #[test]
-fn a_killed_cluster_of_0_3_0_opens_whole() {
-    opens_whole("0.3.0", "one-killed");
+fn killed_cluster_from_0_3_0_opens_intact() {
+    assert_opens_intact("0.3.0", "one-killed");
 }
 
 #[test]
-fn a_killed_cluster_of_0_5_0_opens_whole() {
+fn killed_cluster_from_0_5_0_opens_intact() {
     if let Ok(release) = std::env::var("EGGS_COMPAT_RECORD") {
         record(&release);
     }
-    opens_whole("0.5.0", "one-killed");
+    assert_opens_intact("0.5.0", "one-killed");
 }
 
 /// The 0.5.0 cluster was upgraded from this one, so the quick tests still read data written by 0.4.0.
 #[test]
 #[ignore = "in the full suite"]
-fn a_killed_cluster_of_0_4_0_opens_whole() {
-    opens_whole("0.4.0", "one-killed");
+fn killed_cluster_from_0_4_0_opens_intact() {
+    assert_opens_intact("0.4.0", "one-killed");
 }
 
 #[test]
 #[ignore = "in the full suite"]
-fn a_stopped_cluster_of_0_1_0_opens_whole() {
-    opens_whole("0.1.0", "one-stopped");
+fn stopped_cluster_from_0_1_0_opens_intact() {
+    assert_opens_intact("0.1.0", "one-stopped");
 }
 
 #[test]
 #[ignore = "in the full suite"]
-fn three_replicas_of_0_1_0_open_whole() {
-    opens_whole("0.1.0", "three-stopped");
+fn three_replicas_from_0_1_0_open_intact() {
+    assert_opens_intact("0.1.0", "three-stopped");
 }
 
 #[test]
 #[ignore = "in the full suite"]
-fn three_replicas_of_0_2_0_open_whole() {
-    opens_whole("0.2.0", "three-stopped");
+fn three_replicas_from_0_2_0_open_intact() {
+    assert_opens_intact("0.2.0", "three-stopped");
 }
 
 #[test]
 #[ignore = "in the full suite"]
-fn three_replicas_of_0_3_0_open_whole() {
-    opens_whole("0.3.0", "three-stopped");
+fn three_replicas_from_0_3_0_open_intact() {
+    assert_opens_intact("0.3.0", "three-stopped");
 }
 
 #[test]
 #[ignore = "in the full suite"]
-fn three_replicas_of_0_4_0_open_whole() {
-    opens_whole("0.4.0", "three-stopped");
+fn three_replicas_from_0_4_0_open_intact() {
+    assert_opens_intact("0.4.0", "three-stopped");
 }
 
 #[test]
 #[ignore = "in the full suite"]
-fn three_replicas_of_0_5_0_open_whole() {
-    opens_whole("0.5.0", "three-stopped");
+fn three_replicas_from_0_5_0_open_intact() {
+    assert_opens_intact("0.5.0", "three-stopped");
 }
 
 #[test]
@@ -160,7 +160,7 @@ fn restore_from_disks(release: &str) {
 }
 
 #[test]
-fn exit_codes_mean_what_they_did() {
+fn exit_codes_match_earlier_releases() {
     let scratch = scratch();
     let up = Up::start(&scratch.path().join("data"));
     runtime().block_on(async { until_upgraded(&up.client().await).await });

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use eggs_tests::{TOO_LONG, Up, bytes, get, json, scratch, until};
 
 #[test]
-fn the_page_needs_nothing_from_elsewhere() {
+fn dashboard_loads_no_external_resources() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let page = get(up.address(), "/");
@@ -44,7 +44,7 @@ fn the_page_needs_nothing_from_elsewhere() {
 }
 
 #[test]
-fn the_json_behind_it_counts_right() {
+fn json_api_reports_correct_counts() {
     let folder = scratch();
     let up = Up::start_with(&folder.path().join("data"), &["--disks", "7"]);
     let address = up.address();
@@ -111,7 +111,7 @@ fn the_json_behind_it_counts_right() {
 }
 
 #[test]
-fn metrics_and_health() {
+fn metrics_and_health_endpoints_are_served() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     up.ctl().ok("mkdir /d");
@@ -187,7 +187,7 @@ fn assert_readable(page: &str, value: &serde_json::Value) {
 }
 
 #[test]
-fn numbers_are_what_their_readers_take_them_for() {
+fn numbers_follow_javascript_and_prometheus_conventions() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     for page in

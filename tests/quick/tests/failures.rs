@@ -45,7 +45,7 @@ fn a_kill_during_writes_loses_no_acknowledged_file_and_leaves_no_partial_one() {
 }
 
 #[test]
-fn files_are_read_without_two_disks_and_are_repaired() {
+fn files_stay_readable_and_are_repaired_after_losing_two_disks() {
     const FILES: u64 = 12;
     let folder = scratch();
     let up = Up::start_with(&folder.path().join("data"), &["--disks", "8", "--lost-after=1s"]);

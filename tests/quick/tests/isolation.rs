@@ -7,7 +7,7 @@ use eggs_client::Login;
 use eggs_tests::{Home, Process, Up, program, scratch};
 
 #[test]
-fn programs_keep_their_files_in_the_home_of_their_test() {
+fn programs_store_files_in_a_per_test_home_directory() {
     let home = Home::current();
     let data = home.path().join(".local/share/eggsfs");
     let mut command = program("eggsctl");
@@ -31,7 +31,7 @@ fn the_library_does_not_see_the_login_of_the_user() {
 }
 
 #[test]
-fn a_hook_logs_one_warning_and_only_if_it_is_set() {
+fn test_hook_logs_one_warning_only_when_set() {
     let hooks = [eggs_tests::DISK_BYTES, ("EGGS_TEST_GRACE_SECONDS", "5")];
     for (set, value) in hooks {
         let folder = scratch();

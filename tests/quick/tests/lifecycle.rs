@@ -59,7 +59,7 @@ fn stopped_cluster(data: &Path) -> String {
 }
 
 #[test]
-fn a_directory_in_use() {
+fn up_refuses_a_directory_in_use() {
     let folder = scratch();
     let data = folder.path().join("data");
     let mut first = Up::start(&data);
@@ -74,7 +74,7 @@ fn a_directory_in_use() {
 }
 
 #[test]
-fn a_port_in_use() {
+fn up_refuses_a_port_in_use() {
     let folder = scratch();
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -98,7 +98,7 @@ fn without_locks(data: &Path) -> Files {
 }
 
 #[test]
-fn a_foreign_directory() {
+fn up_refuses_a_directory_with_unrelated_files() {
     let folder = scratch();
     let data = folder.path().join("photos");
     fs::create_dir_all(data.join("holiday")).unwrap();
@@ -117,7 +117,7 @@ fn a_foreign_directory() {
 }
 
 #[test]
-fn a_newer_format() {
+fn up_refuses_unsupported_format_versions() {
     let folder = scratch();
     let data = folder.path().join("data");
     stopped_cluster(&data);
@@ -155,7 +155,7 @@ fn a_newer_format() {
 }
 
 #[test]
-fn a_directory_of_another_cluster() {
+fn up_refuses_a_store_from_another_cluster() {
     let folder = scratch();
     let ours = folder.path().join("ours");
     let theirs = folder.path().join("theirs");
@@ -211,7 +211,7 @@ fn a_disk_of_another_cluster_is_not_touched() {
 
 #[test]
 #[ignore = "in the full suite"]
-fn signals_drain() {
+fn sigterm_and_sigint_shut_down_gracefully() {
     let folder = scratch();
     let data = folder.path().join("data");
     let contents = bytes(30 << 20, 1);
@@ -285,7 +285,7 @@ fn the_log_is_rotated_while_the_cluster_runs() {
 }
 
 #[test]
-fn in_the_background() {
+fn detached_cluster_starts_and_stops() {
     let folder = scratch();
     let data = folder.path().join("data with 'blanks'");
     let detached = Detached(&data);
@@ -325,7 +325,7 @@ fn in_the_background() {
 }
 
 #[test]
-fn the_log_in_the_background_has_each_audit_line_once() {
+fn detached_cluster_logs_each_audit_line_once() {
     let folder = scratch();
     let data = folder.path().join("data");
     let _detached = Detached(&data);
@@ -367,7 +367,7 @@ fn is_zombie(pid: Pid) -> bool {
 }
 
 #[test]
-fn down_stops_one_in_the_foreground() {
+fn down_stops_a_foreground_cluster() {
     let folder = scratch();
     let data = folder.path().join("data");
     let mut up = Up::start(&data);
@@ -377,7 +377,7 @@ fn down_stops_one_in_the_foreground() {
 }
 
 #[test]
-fn commands_find_the_secret_of_a_cluster_that_runs_here() {
+fn commands_find_the_secret_of_a_local_cluster() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     up.ctl().ok("mkdir /d");
@@ -399,7 +399,7 @@ fn data_survives_restarts_and_disks_are_added() {
     up.ctl().run_with(["put", "-", "/f"], &contents).ok();
     up.ctl().ok("mkdir -p /a/b/c");
     up.stop();
-    super_up_refuses_fewer(&data);
+    assert_invalid_disk_counts_are_refused(&data);
     let up = Up::start_with(&data, &["--disks", "9"]);
     let status = up.ctl().ok("status --json").json();
     assert_eq!((&status["cluster_id"], status["disks"].as_array().unwrap().len()), (&id, 9));
@@ -414,7 +414,7 @@ fn data_survives_restarts_and_disks_are_added() {
     up.stop();
 }
 
-fn super_up_refuses_fewer(data: &Path) {
+fn assert_invalid_disk_counts_are_refused(data: &Path) {
     let outcome = up(data, &["--disks", "3"]).refused(&["--disks 3", "6"]);
     assert!(outcome.stdout.is_empty());
     for nonsense in ["0", "101", "many"] {
@@ -424,13 +424,13 @@ fn super_up_refuses_fewer(data: &Path) {
 
 #[test]
 #[ignore = "in the full suite"]
-fn leaders_that_move_do_not_make_the_cluster_unavailable() {
+fn shard_leader_transfers_keep_the_cluster_available() {
     stays_healthy_while_leaders_move("0-255");
 }
 
 #[test]
 #[ignore = "in the full suite"]
-fn a_new_leader_of_the_registry_does_not_make_the_cluster_unavailable() {
+fn registry_leader_transfer_keeps_the_cluster_available() {
     stays_healthy_while_leaders_move("shuckle");
 }
 
@@ -454,7 +454,7 @@ fn stays_healthy_while_leaders_move(groups: &str) {
 
 #[test]
 #[ignore = "in the full suite"]
-fn killed_while_it_starts() {
+fn cluster_recovers_from_kills_during_startup() {
     let folder = scratch();
     let data = folder.path().join("data");
     // Kill the process at a different point each time, during both its first start and later starts.
@@ -477,7 +477,7 @@ fn killed_while_it_starts() {
 }
 
 #[test]
-fn a_new_cluster_has_its_level_when_it_is_ready() {
+fn new_cluster_is_upgraded_before_it_reports_ready() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     eggs_tests::runtime().block_on(async {

@@ -74,7 +74,7 @@ fn follow_text(text: &str) {
 }
 
 #[test]
-fn a_detached_cluster_gets_the_certificate_of_its_dashboard() {
+fn detached_cluster_receives_the_dashboard_certificate_options() {
     follow_text(
         "```console\n\
          $ eggsctl up -d --dashboard-certificate no.pem --dashboard-key no.pem # exits with 1\n\
@@ -85,13 +85,13 @@ fn a_detached_cluster_gets_the_certificate_of_its_dashboard() {
 
 #[test]
 #[should_panic(expected = "page.md:3: eggsctl ls /missing | cat\nended with Some(1)")]
-fn an_example_that_fails_is_named() {
+fn failing_example_is_reported_with_its_location() {
     follow_text("```sh\neggsctl ls /\neggsctl ls /missing | cat\neggsctl ls /\n```\n");
 }
 
 #[test]
 #[should_panic(expected = "page.md:2: echo six eggs\ndid not print 'hens'")]
-fn an_example_with_other_output_is_named() {
+fn example_with_unexpected_output_is_reported_with_its_location() {
     follow_text("```console\n$ echo six eggs\nsix…hens\n```\n");
 }
 
@@ -139,7 +139,7 @@ fn anchor_of(line: &str) -> Option<String> {
     Some(anchor)
 }
 
-fn leads_somewhere(page: &Path, link: &str) -> bool {
+fn link_resolves(page: &Path, link: &str) -> bool {
     let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
     let target = if file.is_empty() { page.to_owned() } else { page.with_file_name(file) };
     let has_anchor = || prose(&target).iter().any(|line| anchor_of(line).as_deref() == Some(anchor));
@@ -147,7 +147,7 @@ fn leads_somewhere(page: &Path, link: &str) -> bool {
 }
 
 #[test]
-fn every_link_leads_somewhere() {
+fn all_documentation_links_resolve() {
     let mut pages = pages_in("docs");
     pages.extend(
         ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md"].map(|name| checkout().join(name)),
@@ -156,7 +156,7 @@ fn every_link_leads_somewhere() {
     for page in pages {
         let text = prose(&page).join("\n");
         for (link, _) in text.split("](").skip(1).filter_map(|rest| rest.split_once(')')) {
-            if !link.contains("://") && !leads_somewhere(&page, link) {
+            if !link.contains("://") && !link_resolves(&page, link) {
                 broken.push(format!("{}: {link}", page.display()));
             }
         }

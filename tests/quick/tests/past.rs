@@ -13,7 +13,7 @@ fn put(ctl: &Ctl, path: &str, contents: &str) {
 }
 
 #[test]
-fn commands_that_read_take_a_time() {
+fn read_commands_accept_a_point_in_time() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl().in_folder(folder.path());
@@ -81,7 +81,7 @@ fn commands_that_read_take_a_time() {
 /// A purged file still existed at the requested time, so `sync --delete` must keep the file that now has its
 /// name.
 #[test]
-fn a_former_tree_that_is_not_whole_removes_nothing() {
+fn sync_from_incomplete_history_deletes_nothing() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -116,7 +116,7 @@ fn a_former_tree_that_is_not_whole_removes_nothing() {
 }
 
 #[test]
-fn times_that_make_no_sense_are_refused_with_examples() {
+fn invalid_times_are_rejected_with_examples() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl().in_folder(folder.path());
@@ -141,7 +141,7 @@ fn times_that_make_no_sense_are_refused_with_examples() {
 }
 
 #[test]
-fn what_was_purged_is_not_kept_and_the_oldest_time_is_said() {
+fn purged_history_errors_report_the_oldest_available_time() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -167,7 +167,7 @@ fn what_was_purged_is_not_kept_and_the_oldest_time_is_said() {
 }
 
 #[test]
-fn an_undelete_names_the_directory_that_lacks_names_of_then() {
+fn undelete_reports_directories_with_purged_entries() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -195,7 +195,7 @@ fn an_undelete_names_the_directory_that_lacks_names_of_then() {
 }
 
 #[test]
-fn a_closed_pipe_is_no_failure_and_hides_none() {
+fn closed_pipe_neither_causes_nor_hides_a_failure() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -240,7 +240,7 @@ fn inode(up: &Up, path: &str) -> InodeId {
 }
 
 #[test]
-fn an_undelete_without_a_time_names_the_directory_that_lacks_names_of_the_removal() {
+fn undelete_without_a_time_reports_directories_with_purged_entries() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -270,7 +270,7 @@ fn an_undelete_without_a_time_names_the_directory_that_lacks_names_of_the_remova
 /// Programs that delete a tree entry by entry do not record when the removal began. The entries they deleted
 /// first may have been purged.
 #[test]
-fn an_undelete_misses_the_first_name_of_a_removal_that_was_not_recorded() {
+fn undelete_reports_purged_first_entry_of_an_unrecorded_removal() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -290,7 +290,7 @@ fn an_undelete_misses_the_first_name_of_a_removal_that_was_not_recorded() {
 
 /// A snapshot still needs the inode of a file that was moved after the snapshot was taken.
 #[test]
-fn a_purge_leaves_what_a_snapshot_has_under_an_older_name() {
+fn purge_keeps_a_file_that_a_snapshot_has_under_an_older_name() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -366,7 +366,7 @@ fn versions_are_listed_with_the_command_that_reads_them() {
 }
 
 #[test]
-fn a_dry_run_says_what_would_come_back() {
+fn undelete_dry_run_lists_what_would_be_restored() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -403,7 +403,7 @@ fn a_dry_run_says_what_would_come_back() {
 /// Set `EGGS_TEST_FILES=20000` for the size at which `undelete -r` should take less than two seconds
 /// (`--release`, two idle cores).
 #[test]
-fn a_tree_that_was_removed_comes_back_as_it_was() {
+fn undelete_restores_a_removed_tree_unchanged() {
     const FILES_IN_ONE: u64 = 40;
     let files = sized("EGGS_TEST_FILES", 500);
     let folder = scratch();
@@ -432,7 +432,7 @@ fn a_tree_that_was_removed_comes_back_as_it_was() {
 
 /// `rm -r` deletes a directory's contents before the directory itself.
 #[test]
-fn the_log_of_a_directory_leads_to_what_was_in_it() {
+fn directory_log_suggests_a_command_that_lists_former_contents() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -472,7 +472,7 @@ fn versions_of_a_name_in_a_deleted_directory_are_listed() {
 }
 
 #[test]
-fn patterns_stand_for_names_in_commands_that_read() {
+fn read_commands_expand_glob_patterns() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();

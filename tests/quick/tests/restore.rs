@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 const SIZES: [usize; 6] = [0, 100, 4097, 65_536, 65_537, 3_333_333];
 
 #[test]
-fn everything_comes_back_after_the_loss_of_all_metadata_and_two_disks() {
+fn restore_recovers_from_losing_all_metadata_and_two_disks() {
     let folder = scratch();
     let at = |name: &str| folder.path().join(name);
     let data = at("data");
@@ -23,7 +23,7 @@ fn everything_comes_back_after_the_loss_of_all_metadata_and_two_disks() {
     let ctl = up.ctl().in_folder(folder.path());
     fill(&ctl, folder.path());
     ctl.ok("get -r /d before");
-    let before = what_is_no_file(&ctl);
+    let before = non_file_state(&ctl);
     ctl.back_up();
     drill(&ctl, folder.path());
     ctl.restore(&disks, &at("other"), "--yes").refused(&["in use"]);
@@ -72,7 +72,7 @@ fn everything_comes_back_after_the_loss_of_all_metadata_and_two_disks() {
     let ctl = up.ctl().in_folder(folder.path());
     ctl.ok("get -r /d after");
     assert_same_tree(&at("before"), &at("after"));
-    assert_eq!(what_is_no_file(&ctl), before);
+    assert_eq!(non_file_state(&ctl), before);
     let ann = ctl.with_login(at("ann"));
     ann.run_with(["put", "-", "/d/new"], &bytes(1 << 20, 9)).ok();
     assert_eq!(ann.ok("cat /d/new").stdout, bytes(1 << 20, 9));
@@ -108,7 +108,7 @@ fn fill(ctl: &Ctl, folder: &Path) {
 
 /// Returns the state that a copy of the files does not capture: snapshot contents, history, link count,
 /// policy, quota and grant.
-fn what_is_no_file(ctl: &Ctl) -> Value {
+fn non_file_state(ctl: &Ctl) -> Value {
     let ask = |words: &str| ctl.ok(words).json();
     let grant = &ask("grants --json")[0];
     json!({

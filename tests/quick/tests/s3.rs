@@ -7,7 +7,7 @@ use eggs_tests::{TOO_LONG, Up, bytes, reserve_port, runtime, scratch, until, unt
 const FILES: [(&str, usize); 3] = [("empty", 0), ("small", 100), ("below/large", 3_000_000)];
 
 #[test]
-fn a_tree_goes_through_the_gateway_and_comes_back() {
+fn tree_round_trips_through_the_s3_gateway() {
     let folder = scratch();
     let gateway = reserve_port();
     let up = Up::start_with(&folder.path().join("data"), &["--closed", &format!("--s3={gateway}")]);

@@ -8,7 +8,7 @@ use eggs_tests::{Ctl, Tree, Up, assert_same_tree, bytes, odd_names, scratch, see
 
 #[test]
 #[ignore = "in the full suite"]
-fn a_real_tree_goes_in_and_comes_back() {
+fn realistic_tree_round_trips_through_put_and_get() {
     seed();
     let folder = scratch();
     let tree = Tree::generate(&folder.path().join("source"));
@@ -41,7 +41,7 @@ fn a_real_tree_goes_in_and_comes_back() {
 }
 
 #[test]
-fn every_odd_name_one_by_one() {
+fn commands_handle_unusual_file_names() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl().in_folder(folder.path());
@@ -79,7 +79,7 @@ fn every_odd_name_one_by_one() {
 }
 
 #[test]
-fn the_tour() {
+fn everyday_commands_work_end_to_end() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl().in_folder(folder.path());
@@ -103,7 +103,7 @@ fn the_tour() {
     let part = ctl.ok("cat --offset 4999990 --length 5 /data/src/big").stdout;
     assert_eq!(part, bytes(5_000_000, 1)[4_999_990..4_999_995]);
 
-    stat_tells_all(&ctl);
+    check_stat_output(&ctl);
     moves_and_copies(&ctl);
 
     // Read from standard input and write to standard output.
@@ -136,7 +136,7 @@ fn the_tour() {
     up.stop();
 }
 
-fn stat_tells_all(ctl: &Ctl) {
+fn check_stat_output(ctl: &Ctl) {
     let field = |text: &str, name: &str| {
         let line = text.lines().find_map(|line| line.strip_prefix(&format!("{name}=")).map(str::to_owned));
         line.unwrap_or_else(|| panic!("no {name} in: {text}"))
@@ -193,7 +193,7 @@ fn moves_and_copies(ctl: &Ctl) {
 }
 
 #[test]
-fn refusals_in_posix_words() {
+fn errors_use_posix_wording() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl().in_folder(folder.path());
@@ -281,7 +281,7 @@ fn the_test_file_has_three_spans() {
 }
 
 #[test]
-fn the_dead_map_between_two_times() {
+fn ls_dead_filters_by_time_range() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -329,7 +329,7 @@ fn the_dead_map_between_two_times() {
 }
 
 #[test]
-fn a_cluster_that_is_not_there() {
+fn commands_time_out_when_the_cluster_is_unreachable() {
     eggs_tests::binary("eggsctl");
     // Try two ports: one that the test listens on but never replies from, and one with no listener.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -355,7 +355,7 @@ fn a_cluster_that_is_not_there() {
 }
 
 #[test]
-fn completions_and_manuals() {
+fn generates_shell_completions_and_man_pages() {
     let folder = scratch();
     let ctl = Ctl::new("127.0.0.1:1").in_folder(folder.path());
     for shell in ["bash", "zsh", "fish"] {
@@ -368,7 +368,7 @@ fn completions_and_manuals() {
 }
 
 #[test]
-fn the_limit_of_blocks_follows_the_setting_and_shows_in_df() {
+fn df_shows_the_block_limit_derived_from_index_memory() {
     let folder = scratch();
     let options = ["--index-memory", "8M", "--metadata-memory", "64M"];
     let up = Up::start_with(&folder.path().join("data"), &options);

@@ -19,7 +19,7 @@ use std::str::FromStr;
 use eggs_client_core::needs::Need;
 use eggs_machine::table::prefix_end;
 use eggs_machine::{Machine, Outcome, Row, Table, TableError, Tx};
-use eggs_proto::limits::{LEVEL, LEVEL_DRIVES, LEVEL_NEEDS, LEVEL_PAST, LEVEL_PLACEHOLDERS};
+use eggs_proto::limits::{LEVEL, LEVEL_0_4_0, LEVEL_0_5_0, LEVEL_PAST, LEVEL_PLACEHOLDERS};
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::{InodeId, Time, TransactionId, pb};
 use eggs_shard_core::ShardMachine;
@@ -538,12 +538,12 @@ fn as_known_at(level: u32, command: &[u8]) -> Vec<u8> {
         op.op.take_if(|op| level < LEVEL_PAST && (is_local(op) || matches!(op, Op::SetLevel(_))));
         match &mut op.op {
             Some(Op::PutSmall(put)) => put.placeholder &= level >= LEVEL_PLACEHOLDERS,
-            Some(Op::HoldFiles(hold)) if level < LEVEL_NEEDS => hold.holder = 0,
-            Some(Op::CollectAttributes(_)) if level < LEVEL_NEEDS => op.op = None,
+            Some(Op::HoldFiles(hold)) if level < LEVEL_0_4_0 => hold.holder = 0,
+            Some(Op::CollectAttributes(_)) if level < LEVEL_0_4_0 => op.op = None,
             Some(
                 Op::StartEden(pb::StartEden { span: Some(span), .. })
                 | Op::ExtendEden(pb::ExtendEden { span: Some(span), .. }),
-            ) if level < LEVEL_DRIVES => {
+            ) if level < LEVEL_0_5_0 => {
                 if let Some(pb::new_span::Body::Blocks(blocks)) = &mut span.body {
                     blocks.fitting = None;
                 }

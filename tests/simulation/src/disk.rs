@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_synced_survives_and_what_was_not_may_not() {
+    fn crash_keeps_synced_data_and_may_lose_unsynced_data() {
         let mut lost = 0;
         let mut torn = 0;
         for seed in 0..40 {
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_takes_nothing() {
+    fn full_disk_rejects_writes_that_need_more_space() {
         let mut disk = VirtualDisk::new(4);
         assert_eq!(disk.write("a", 0, b"12345"), Err(NoSpace));
         assert_eq!(disk.write("a", 0, b"1234"), Ok(()));

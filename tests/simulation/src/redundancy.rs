@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn no_more_goes_than_the_parity_bears() {
+    fn losses_are_limited_to_what_parity_tolerates() {
         let mut redundancy = Redundancy::default();
         let span = |from: u64| pb::Blocks {
             data: 2,

@@ -5,9 +5,9 @@
 //! always run the current version. The tests in `tests/system/tests/upgrade` run the real programs of each
 //! release.
 
-use eggs_proto::limits::{LEVEL, LEVEL_DRIVES, LEVEL_NEEDS, LEVEL_PAST, LEVEL_PLACEHOLDERS, LEVEL_TARGETS};
+use eggs_proto::limits::{LEVEL, LEVEL_0_4_0, LEVEL_0_5_0, LEVEL_0_6_0, LEVEL_PAST, LEVEL_PLACEHOLDERS};
 
-const _: () = assert!(LEVEL == LEVEL_TARGETS, "`bug::as_known_at` must remove what the new level adds");
+const _: () = assert!(LEVEL == LEVEL_0_6_0, "`bug::as_known_at` must remove what the new level adds");
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Release {
@@ -27,8 +27,8 @@ impl Release {
             Release::V0_1 => 0,
             Release::V0_2 => LEVEL_PAST,
             Release::V0_3 => LEVEL_PLACEHOLDERS,
-            Release::V0_4 => LEVEL_NEEDS,
-            Release::V0_5 => LEVEL_DRIVES,
+            Release::V0_4 => LEVEL_0_4_0,
+            Release::V0_5 => LEVEL_0_5_0,
             Release::Today => LEVEL,
         }
     }

@@ -38,7 +38,7 @@ fn on_all_cores<T>(items: impl Iterator<Item = T> + Send, each: impl Fn(T) + Syn
 }
 
 #[test]
-fn seeds_run_and_nothing_is_wrong() {
+fn basic_workloads_pass_all_checks() {
     use WorkloadKind::{Holds, Leases, Links, Loans, Locks, Names, Needs, Tiers};
     for workload in [Names, Loans, Links, Leases, Locks, Holds, Tiers, Needs] {
         run_seeds(&Options { workload, ..Options::default() }, &SEEDS);
@@ -46,7 +46,7 @@ fn seeds_run_and_nothing_is_wrong() {
 }
 
 #[test]
-fn shared_holds_answer_what_the_shards_have() {
+fn read_delegations_match_shard_state() {
     let reports = run_seeds(&Options { workload: WorkloadKind::Readers, ..Options::default() }, &SEEDS);
     for figure in [
         "names from memory",
@@ -66,7 +66,7 @@ fn shared_holds_answer_what_the_shards_have() {
 /// Covers old hosts that keep running, one backup restored twice, and two disasters in a row. Seeds 3 and 6
 /// have a bucket.
 #[test]
-fn backups_are_restored_and_nothing_is_wrong() {
+fn restores_from_backups_pass_all_checks() {
     let reports = run_seeds(&Options { workload: WorkloadKind::Backups, ..Options::default() }, &[3, 4, 6]);
     let restores = reports.iter().map(|report| report.faults.get("restore").copied().unwrap_or(0));
     // Five restores are planned, but faults may leave no usable backup for some of them.
@@ -76,7 +76,7 @@ fn backups_are_restored_and_nothing_is_wrong() {
 
 /// Each run ends by restriping files that are older than the listing's margin.
 #[test]
-fn a_bucket_has_the_contents_of_its_backups() {
+fn offsite_backups_include_file_contents() {
     let options =
         Options { workload: WorkloadKind::Offsite, operations: 150, shards: 3, ..Options::default() };
     let reports = run_seeds(&options, &[1, 3, 4]);
@@ -90,7 +90,7 @@ fn a_bucket_has_the_contents_of_its_backups() {
 }
 
 #[test]
-fn versions_of_keys_stay_and_the_newest_shows() {
+fn key_versions_are_retained_and_newest_is_visible() {
     let options =
         Options { workload: WorkloadKind::Versions, operations: 400, shards: 3, ..Options::default() };
     let reports = run_seeds(&options, &SEEDS);
@@ -111,7 +111,7 @@ fn drives_are_lost_while_layouts_change() {
 }
 
 #[test]
-fn spans_join_their_files_among_faults() {
+fn concurrently_written_spans_survive_faults() {
     let options = Options { workload: WorkloadKind::Wide, operations: 400, shards: 3, ..Options::default() };
     assert!(run_seeds(&options, &SEEDS).iter().any(|report| report.crashes > 0));
 }
@@ -141,7 +141,7 @@ fn run_seeds(options: &Options, seeds: &[u64]) -> Vec<Report> {
 }
 
 #[test]
-fn one_seed_makes_one_run() {
+fn same_seed_produces_same_run() {
     let hash = |seed| {
         let report = run(seed, &Options::default()).unwrap_or_else(|failure| panic!("{failure}"));
         (report.trace_hash, report.events)
@@ -157,7 +157,7 @@ fn one_seed_makes_one_run() {
 }
 
 #[test]
-fn all_256_shards() {
+fn run_with_256_shards_passes() {
     let options = Options { shards: 256, replicas: Some(3), clients: 6, ..Options::default() };
     run(1, &options).unwrap_or_else(|failure| panic!("{failure}"));
 }

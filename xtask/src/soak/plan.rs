@@ -40,7 +40,7 @@ const SIZES: &[(&str, &[Variable])] = &[
     ("^without_faults_every_client", &[("EGGS_TEST_ROUNDS", "3")]),
     ("^explore::every_pair", &[("EGGS_EXPLORE", "crashes")]),
     (
-        "^protocol::(every_|three_transactions|two_drivers)",
+        "^protocol::invariants_hold_(for_transaction_pairs|for_.*_with_a_concurrent_transaction|for_three|with_two)",
         &[("EGGS_TEST_STRIDE", "1"), ("EGGS_EXPLORE", "full")],
     ),
     ("^hosts::backups::(loaded|refusals)::|^hosts::crash::", &[("EGGS_TEST_ROUNDS", "20")]),
@@ -52,10 +52,10 @@ const SIZES: &[(&str, &[Variable])] = &[
     ("^root::mount::kills::", &[("EGGS_TEST_ROUNDS", "5")]),
     ("^root::partition::", &[("EGGS_TEST_SECONDS", "60")]),
     (
-        "s3::(beside_minio::|model::versions_|suites::s3tests)|wherever_a_handover_is_stopped",
+        "s3::(beside_minio::|model::versions_|suites::s3tests)|handover_interrupted_at_any_point",
         &[("EGGS_TEST_REQUESTS", "2000"), ("EGGS_TEST_ROUNDS", "20"), ("EGGS_TEST_STRIDE", "1")],
     ),
-    ("s3::crowd::answers_hold", &[("EGGS_TEST_ROUNDS", "9")]),
+    ("s3::crowd::responses_stay_correct", &[("EGGS_TEST_ROUNDS", "9")]),
     ("^hosts::starved::", &[("EGGS_TEST_CORE_PARTS", "10")]),
     ("^hosts::month::", &[("EGGS_TEST_SECONDS", "300")]),
 ];

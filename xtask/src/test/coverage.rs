@@ -25,10 +25,10 @@ const GENERATED: &[&str] = &[
     "sorted_map",
     "::doors::",
     "::needs::",
-    "::crowd::answers_hold",
+    "::crowd::responses_stay_correct",
     "hosts::durability::",
     "root::settings::",
-    "totals_and_differences_are_exact",
+    "totals_and_diff_stay_exact",
 ];
 
 /// `regular` is the filter for the tests of every CI run.

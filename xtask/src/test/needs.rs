@@ -30,12 +30,12 @@ pub const OF_SUITE: &[Need] = &[
         probe: "touch file; chown 54321 file; unshare --mount mount -t tmpfs probe .",
         tests: &[
             "^(root|upgrade)::",
-            "^hosts::dashboard::access::a_link_logs_in_once",
-            "^hosts::disks::a_full_disk",
-            "^foreign::cloud::rest::neither_a_web_page",
-            "^foreign::s3::(doors::|sdk::lists_of_versions|sdk::objects_are_files)",
+            "^hosts::dashboard::access::login_link_works_only_once",
+            "^hosts::disks::full_disk",
+            "^foreign::cloud::rest::web_pages_and_other_local_users",
+            "^foreign::s3::(doors::|sdk::version_listings|sdk::objects_are_files)",
             "^store::tests::full::",
-            "^thread::refused::(a_damaged_state_is_not_kept|a_full_disk|a_read_only_disk|a_store_whose_log)",
+            "^thread::refused::(damaged_state_is_removed|full_disk|read_only_disk|state_is_rebuilt_to_free)",
         ],
     },
     Need {
@@ -44,13 +44,13 @@ pub const OF_SUITE: &[Need] = &[
         tests: &[
             "^upgrade::",
             "^root::(chaos|containers|manual|monitoring|mount|mounts|quotas|sync)::",
-            "^root::access::areas::a_mount",
-            "^root::access::rights::a_refused_mount",
+            "^root::access::areas::mount_works",
+            "^root::access::rights::refused_mount",
             "^root::csi_node::",
             "^hosts::loans::fsx::",
-            "^foreign::cloud::tiers::spans_are_copied",
+            "^foreign::cloud::tiers::spans_move_to_the_bucket_and_back",
             "^foreign::cloud::others::.*s3fs",
-            "^foreign::s3::(clients::s3fs|doors::|sdk::lists_of_versions|sdk::objects_are_files)",
+            "^foreign::s3::(clients::s3fs|doors::|sdk::version_listings|sdk::objects_are_files)",
         ],
     },
     Need {
@@ -59,9 +59,9 @@ pub const OF_SUITE: &[Need] = &[
         tests: &[
             "^upgrade::",
             "^root::(drives|full_disk|heavy_crash|limits)::",
-            "^root::mount::(cache::a_frozen|outages::a_dead_cache|suites::)",
-            "^hosts::doctor::real_faults",
-            "^hosts::exactly_once::.*full_disk",
+            "^root::mount::(cache::frozen_|outages::(dead_)?cache_disk|suites::)",
+            "^hosts::doctor::doctor_reports_real_faults",
+            "^hosts::exactly_once::.*disk_is_full",
             "^hosts::sharing::all_janitors_move",
             "^hosts::supervised::a_hung",
         ],
@@ -86,7 +86,7 @@ pub const OF_SUITE: &[Need] = &[
             "^root::(containers|cuts|encrypted|partition|setup)::",
             "^root::access::(invited|local_ports)::",
             "^root::mount::locks::.*partitions",
-            "^hosts::starting::(units_with|on_one_machine|where_no_other_host)",
+            "^hosts::starting::(units_with|single_machine|daemon_refuses_to_start_on_unreachable)",
         ],
     },
     Need {
@@ -110,7 +110,7 @@ pub const OF_SUITE: &[Need] = &[
     Need {
         description: "extended attributes in the temporary directory",
         probe: r#"python3 -c 'import os; os.setxattr(".", "user.probe", bytes(1500))'"#,
-        tests: &["^hosts::xattrs::", "^xattrs::tests::attributes_go_there_and_back"],
+        tests: &["^hosts::xattrs::", "^xattrs::tests::xattrs_round_trip_through_a_local_file"],
     },
     Need {
         description: "curl and openssl",
@@ -141,7 +141,7 @@ pub const OF_SUITE: &[Need] = &[
         probe: "git --version; vim --version; perl --version",
         tests: &[
             "^root::mount::(links::cp_tar_and_git|writing::git_and_vim)",
-            "^root::chaos::hunts::a_replay",
+            "^root::chaos::hunts::replay_",
         ],
     },
     Need {
@@ -152,7 +152,7 @@ pub const OF_SUITE: &[Need] = &[
     Need {
         description: "NTFS and FAT through FUSE",
         probe: "truncate -s 16M image; mkntfs -FQq image; mkfs.vfat image; command -v ntfs-3g; command -v fusefat",
-        tests: &["^root::sync::disks_without_owners"],
+        tests: &["^root::sync::.*without_owners"],
     },
     Need {
         description: "Samba with its modules, and smbclient",
@@ -181,17 +181,17 @@ pub const OF_SUITE: &[Need] = &[
     Need {
         description: "rclone and restic",
         probe: "rclone version; restic version",
-        tests: &["^foreign::s3::(programs::|sdk::lists_of_versions)"],
+        tests: &["^foreign::s3::(programs::|sdk::version_listings)"],
     },
     Need {
         description: "the AWS CLI 1.29 or 2.13",
         probe: r"aws --version | grep -E '^aws-cli/(1\.(29|[3-9][0-9])|2\.(1[3-9]|[2-9][0-9]))'",
-        tests: &["^foreign::manual::(s3|from_minio)", "^foreign::s3::clients::command_lines"],
+        tests: &["^foreign::manual::(s3|from_minio)", "^foreign::s3::clients::command_line_clients"],
     },
     Need {
         description: "MinIO's mc, and s3cmd",
         probe: "mc --version | grep MinIO; s3cmd --version",
-        tests: &["^foreign::cloud::versions::", "^foreign::s3::clients::command_lines"],
+        tests: &["^foreign::cloud::versions::", "^foreign::s3::clients::command_line_clients"],
     },
     Need {
         description: "s3fs",
@@ -212,20 +212,20 @@ pub const OF_SUITE: &[Need] = &[
         description: "the JSON format of rustdoc 1.95",
         probe: r#"touch probe.rs; "$0/xtask/src/api/rustdoc.sh" -Zunstable-options --output-format json probe.rs
                   grep -q '"format_version":57' doc/probe.json"#,
-        tests: &["^api::tests::(what_breaks_callers|the_rest_may_grow)"],
+        tests: &["^api::tests::(breaking_changes|listing_covers|compatible_additions)"],
     },
     Need { description: "faketime", probe: "faketime -f +0 true", tests: &["^foreign::cloud::mishaps::"] },
     Need {
         description: "faketime, and a Python with boto3 in EGGS_TEST_PYTHON",
         probe: r#"faketime -f +0 true; "${EGGS_TEST_PYTHON?}" -c 'import boto3, pytest'"#,
         tests: &[
-            "^foreign::s3::(beside_minio::|browsers::|clients::command_lines|crowd::|doors::|guard::|sdk::|suites::s3tests)",
+            "^foreign::s3::(beside_minio::|browsers::|clients::command_line_clients|crowd::|doors::|guard::|sdk::|suites::s3tests)",
         ],
     },
     Need {
         description: "a Python with s3fs in EGGS_TEST_S3FS_PYTHON",
         probe: r#""${EGGS_TEST_S3FS_PYTHON?}" -c 'import s3fs'"#,
-        tests: &["^foreign::s3::sdk::lists_of_versions"],
+        tests: &["^foreign::s3::sdk::version_listings"],
     },
     Need {
         description: "Node.js, Chromium and `npm ci` in gateways/dashboard/web",
@@ -241,7 +241,7 @@ pub const OF_SUITE: &[Need] = &[
     Need {
         description: "qemu-user",
         probe: "qemu-x86_64 --version",
-        tests: &["^foreign::old_processor::so_they_are"],
+        tests: &["^foreign::old_processor::.*on_an_old_processor"],
     },
 ];
 
@@ -298,7 +298,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_tests_of_a_failed_probe_are_left_out_and_named() {
+    fn failed_probe_excludes_and_lists_its_tests() {
         const NEEDS: &[Need] = &[
             Need { description: "a directory", probe: "touch file", tests: &["^kept::"] },
             Need { description: "a tool", probe: "echo no tool >&2; false; true", tests: &["^a::", "^b::"] },

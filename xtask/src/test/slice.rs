@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn commits_reach_every_slice_and_the_slices_have_every_test_once() {
+    fn commits_reach_every_slice_and_each_test_is_in_one_slice() {
         let text = (0..100).map(|n| format!("{n} program test{n}\n")).collect::<String>();
         let long = LongTests::parse(&text).unwrap();
         let slices =

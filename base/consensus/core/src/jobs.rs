@@ -97,13 +97,13 @@ type RunAll<M, T> = fn(Vec<ApplyJob<M, T>>) -> Vec<FinishedJob<<M as Machine>::E
 
 impl<M: Machine, T> fmt::Debug for ApplyPool<M, T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Crew").field("threads", &self.threads).finish_non_exhaustive()
+        f.debug_struct("ApplyPool").field("threads", &self.threads).finish_non_exhaustive()
     }
 }
 
 impl<M, T> fmt::Debug for ApplyJob<M, T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Job").field("group", &self.group).finish_non_exhaustive()
+        f.debug_struct("ApplyJob").field("group", &self.group).finish_non_exhaustive()
     }
 }
 

@@ -244,7 +244,7 @@ impl PeerStoreState {
     fn heartbeat(&mut self, (boot, leaving): (u64, bool), tick: u64, now: Now) -> pb::PeerHeartbeat {
         self.last_sent_at = tick;
         let (echo_sent_at, echo_age) = match self.echo {
-            Some((sent_at, came_at)) => (sent_at, nanos(now.monotonic.saturating_sub(came_at))),
+            Some((sent_at, received_at)) => (sent_at, nanos(now.monotonic.saturating_sub(received_at))),
             None => (0, 0),
         };
         let sent_at = nanos(now.monotonic).max(1);

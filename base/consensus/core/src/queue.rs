@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_came_first_is_first_however_often_it_comes_again() {
+    fn reinserting_a_queued_group_keeps_its_position() {
         let mut queue = GroupQueue::default();
         for id in [7, 3, 5, 3, 7] {
             queue.insert(GroupId(id));

@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_runs_until_all_that_it_saw_is_confirmed() {
+    fn read_reruns_until_all_accessed_groups_are_confirmed() {
         let mut reads = Reads::default();
         let mut store = store(&[1, 2]);
         assert!(
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_ends_when_another_store_leads() {
+    fn read_fails_when_store_is_not_leader() {
         let mut reads = Reads::default();
         let mut store = store(&[2]);
         let ended = reads.go_on(read(&[1]), vec![GroupId(1)], &mut store).unwrap();

@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn several_pass_at_once_at_rest() {
+    fn idle_host_batches_several_ticks() {
         let mut ticks = Ticks::new(at(0));
         assert!(!ticks.is_due(at(99)) && ticks.is_due(at(100)));
         ticks.plan(3);
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_woken_has_lost_no_time() {
+    fn waking_from_idle_keeps_the_tick_schedule() {
         let mut ticks = Ticks::new(at(0));
         ticks.plan(3);
         assert_eq!(ticks.gone_by(at(99)), 0);
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn time_goes_on_however_often_a_rest_is_broken_off() {
+    fn interrupted_idle_periods_lose_no_ticks() {
         let mut ticks = Ticks::new(at(0));
         let mut passed = 0;
         for now in (10..10_000).step_by(10).map(at) {
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn who_stood_still_ticks_once() {
+    fn stalled_host_does_not_replay_missed_ticks() {
         let mut ticks = Ticks::new(at(0));
         ticks.plan(3);
         assert_eq!(ticks.gone_by(at(60_000)), 2, "what was to be passed, no more");

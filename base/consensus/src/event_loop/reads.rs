@@ -9,12 +9,12 @@ use eggs_machine::Table;
 
 use super::EventLoop;
 use crate::clock::Uptime;
-use crate::crew::{self, PARALLEL_OPS_MIN};
 use crate::error::ConsensusError;
 use crate::open::FileReplicas;
 use crate::reads::ReplicaRead;
 use crate::shared::SharedStoreState;
 use crate::sled_state::GroupView;
+use crate::thread_pool::{self, PARALLEL_OPS_MIN};
 use crate::views::{GroupTables, KeptView, Views};
 
 /// A read, and the groups that must be confirmed before it runs.
@@ -44,7 +44,7 @@ impl Readable<Box<dyn ReplicaRead>> for ReadableGroups<'_> {
         }
         let tables = Tables::of(self.replicas);
         let shared = self.shared;
-        crew::map_parallel(readings, |reading| run(reading, &tables, shared))
+        thread_pool::map_parallel(readings, |reading| run(reading, &tables, shared))
     }
 }
 

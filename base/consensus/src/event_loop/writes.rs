@@ -9,10 +9,10 @@ use eggs_proto::SessionId;
 
 use super::{EventLoop, PendingProposal};
 use crate::clock::SharedClock;
-use crate::crew;
 use crate::error::ConsensusError;
 use crate::message::{Applied, ClientCall, PendingWrite, Prepare};
 use crate::sled_state::GroupView;
+use crate::thread_pool;
 use crate::transport::COMMAND_BYTES_MAX;
 
 /// Maximum total size of proposed but unanswered commands, across all groups. Further writes get `Busy`.
@@ -48,7 +48,7 @@ impl EventLoop {
         }
         let clock = &self.shared.clock;
         let has_capacity = self.has_capacity();
-        let prepared = crew::map(groups.into_values().collect(), operations, |(view, writes)| {
+        let prepared = thread_pool::map(groups.into_values().collect(), operations, |(view, writes)| {
             writes
                 .into_iter()
                 .map(|PendingWrite { group, call, prepare, answer, is_bulk }| {

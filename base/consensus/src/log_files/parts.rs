@@ -4,7 +4,7 @@
 use eggs_consensus_core::eraftpb::Entry;
 use eggs_consensus_core::{GroupId, LogStore, StorageError};
 
-use crate::crew::{self, PARALLEL_OPS_MIN};
+use crate::thread_pool::{self, PARALLEL_OPS_MIN};
 
 const PART_ENTRIES: u64 = PARALLEL_OPS_MIN as u64;
 
@@ -21,10 +21,10 @@ pub(super) fn entries(
     let mut bytes_left = max_bytes;
     let mut next = low;
     while next < high {
-        let count = if entries.is_empty() { 1 } else { crew::threads() };
+        let count = if entries.is_empty() { 1 } else { thread_pool::threads() };
         let starts = (next..high).step_by(PARALLEL_OPS_MIN).take(count);
         let ranges = starts.map(|start| start..high.min(start + PART_ENTRIES)).collect::<Vec<_>>();
-        let parts = crew::map_parallel(ranges, |range| {
+        let parts = thread_pool::map_parallel(ranges, |range| {
             (range.end, log.entries(group, range.start, range.end, bytes_left))
         });
         for (end, part) in parts {

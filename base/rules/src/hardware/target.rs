@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use eggs_proto::pb;
 
-use super::lanes::{AVAILABLE, CAPACITY, Measure, drive_space};
+use super::capacity::{AVAILABLE, CAPACITY, Measure, drive_space};
 use super::{DOMAINS_MIN, DiskModel, DiskPool, Hardware, default_losses, drives};
 
 /// Two drives count as similar in size if the smaller has at least this percentage of the larger drive's

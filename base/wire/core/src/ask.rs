@@ -75,6 +75,7 @@ pub enum Outcome<T> {
     Refused(T),
     /// This replica rejects all requests, for example because it now belongs to another cluster. The other
     /// replicas are tried too, and this becomes the answer only if they all reject the request in this way.
+    /// The released name means "unrecoverable".
     Hopeless(T, String),
     /// The replica is not the leader. Holds the leader's address if the replica knows it.
     Elsewhere(Option<String>, String),

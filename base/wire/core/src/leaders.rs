@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn replicas_come_leader_first() {
+    fn leader_is_tried_first() {
         let place = pb::GroupPlace {
             group: 7,
             leader: 3,
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn what_leaders_say_counts_for_more_than_the_map_until_the_map_is_newer() {
+    fn reported_leader_overrides_map_until_map_is_much_newer() {
         let place = pb::GroupPlace {
             group: 7,
             leader: 1,
@@ -418,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_of_the_past_are_spread() {
+    fn historical_reads_are_spread_over_replicas() {
         let place = pb::GroupPlace { group: 7, voters: vec![1, 2, 3], ..pb::GroupPlace::default() };
         let mut leaders = leaders(vec![place]);
         let mut first: Vec<String> =

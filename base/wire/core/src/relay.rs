@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_is_passed_on_once_and_only_if_its_asker_wants_that() {
+    fn request_is_forwarded_at_most_once_and_only_on_demand() {
         let request = |shard, pass_on| {
             let header = pb::RequestHeader { session: 4, sequence: 5, pass_on, ..Default::default() };
             pb::ShardRequest { header: Some(header), shard, op: None, share: None }

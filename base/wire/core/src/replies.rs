@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_said_of_the_shard_is_no_answer() {
+    fn errors_about_the_shard_itself_are_not_final() {
         let mut clock = ClientClock::default();
         let elsewhere = shard(ShardError::NotLeader, 5, &mut clock);
         assert!(matches!(elsewhere, Outcome::Elsewhere(Some(leader), _) if leader == "a:1"));
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn only_answers_about_what_was_asked_for_show_who_leads() {
+    fn only_operation_errors_identify_the_leader() {
         let mut clock = ClientClock::default();
         assert!(matches!(shard(ShardError::NotFound, 1, &mut clock), Outcome::Done(Err(_))));
         assert!(matches!(shard(ShardError::Unauthorized, 1, &mut clock), Outcome::Refused(Err(_))));
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn daemons_go_on_when_another_replica_may_know_better() {
+    fn daemons_try_another_replica_after_replica_specific_errors() {
         let refused = |error: RegistryError| refused_by_registry(error.bare());
         assert!(matches!(refused(RegistryError::NotLeader), Outcome::Elsewhere(None, _)));
         assert!(matches!(refused(RegistryError::Busy), Outcome::Elsewhere(None, _)));

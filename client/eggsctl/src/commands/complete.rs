@@ -107,7 +107,7 @@ async fn fetch_names(
             names.extend(snapshots.iter().map(|snapshot| word(&snapshot.name)).collect::<BTreeSet<String>>());
         }
         CompletionKind::User => {
-            names.extend(connect().await?.accounts().await?.into_iter().map(|user| user.name))
+            names.extend(connect().await?.accounts().await?.into_iter().map(|user| user.name));
         }
         CompletionKind::Group => names.extend(groups(&asked.typed)),
     }
@@ -183,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn disks_have_the_name_that_was_begun() {
+    fn disks_complete_to_the_name_form_being_typed() {
         let disk = |id, host: &str, path: &str| pb::BlockServiceInfo {
             id,
             failure_domain: host.to_owned(),
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn the_shell_is_given_what_it_replaces() {
+    fn completion_omits_the_prefix_that_the_shell_keeps() {
         let kept = |line: &str, part: Option<&str>| {
             CompleteArgs { line: line.to_owned(), part: part.map(str::to_owned) }.kept()
         };

@@ -69,7 +69,7 @@ mod tests {
     use crate::command_line::EggsctlCli;
 
     #[test]
-    fn names_are_asked_for_before_words() {
+    fn scripts_try_cluster_names_before_static_completions() {
         for (shell, words) in
             [(Shell::Bash, "complete -F _eggsctl "), (Shell::Zsh, "compdef _eggsctl eggsctl")]
         {
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_hidden_is_not_offered() {
+    fn hidden_commands_are_not_offered() {
         let names: Vec<String> = shown(&EggsctlCli::command())
             .get_subcommands()
             .map(|command| command.get_name().to_owned())

@@ -341,7 +341,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn flags_are_typed_as_they_are_printed() {
+    fn flags_parse_from_their_printed_names() {
         assert_eq!(flag("no-write"), Ok(flags::NO_WRITE));
         assert_eq!(flag("DECOMMISSIONED"), Ok(flags::DECOMMISSIONED));
         assert!(flag("LOST").is_err());

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use eggs_proto::address::host;
-use eggs_proto::limits::{LEVEL, LEVEL_DRIVES, LEVEL_NEEDS, LEVEL_PAST, LEVEL_PLACEHOLDERS, LEVEL_TARGETS};
+use eggs_proto::limits::{LEVEL, LEVEL_0_4_0, LEVEL_0_5_0, LEVEL_0_6_0, LEVEL_PAST, LEVEL_PLACEHOLDERS};
 use eggs_proto::pb::{ClusterMapReply, StoreInfo};
 use eggs_shuckle_core::Kind;
 use eggs_shuckle_core::findings::{Finding, Severity};
@@ -16,9 +16,9 @@ use super::probe::Probed;
 const LEVELS: [(u32, &str); 5] = [
     (LEVEL_PAST, "the cluster has only the features of that version, and cannot be closed"),
     (LEVEL_PLACEHOLDERS, "each file created through a mount leaves an empty version in the history"),
-    (LEVEL_NEEDS, "a purge does not spare files that are in use"),
-    (LEVEL_DRIVES, "layouts do not follow the drives"),
-    (LEVEL_TARGETS, "a drive that was written off is not used again, and a restart forgets damage"),
+    (LEVEL_0_4_0, "a purge does not spare files that are in use"),
+    (LEVEL_0_5_0, "layouts do not follow the drives"),
+    (LEVEL_0_6_0, "a drive that was written off is not used again, and a restart forgets damage"),
 ];
 const _: () = assert!(matches!(LEVELS, [.., (LEVEL, _)]), "a new level needs a row of its own");
 

@@ -83,7 +83,7 @@ impl EdenFile {
         let map = self.client.shared.cached_map();
         match (&span.body, &self.overlap) {
             (PreparedBody::Blocks { encoded, .. }, Overlap::Allowed(_))
-                if map.has_level_drives && !self.flights.is_empty() =>
+                if map.has_level_0_5_0 && !self.flights.is_empty() =>
             {
                 map.width.spans(encoded.layout.blocks())
             }

@@ -182,7 +182,7 @@ impl FileWriter {
     pub fn park(&mut self) -> BoxFuture<'_, Result<Option<Parked>>> {
         Box::pin(async move {
             self.check()?;
-            if !self.directory.client.shared.map().has_level_needs {
+            if !self.directory.client.shared.map().has_level_0_4_0 {
                 return Ok(None);
             }
             loop {

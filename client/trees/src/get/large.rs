@@ -209,7 +209,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn links_to_a_directory_lead_to_one_path() {
+    fn real_file_path_resolves_directory_symlinks() {
         let directory = tempfile::tempdir().unwrap();
         let real = directory.path().canonicalize().unwrap();
         std::os::unix::fs::symlink(&real, directory.path().join("link")).unwrap();

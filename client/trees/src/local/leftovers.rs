@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn a_partial_file_is_not_removed_while_it_is_written() {
+    fn locked_partial_files_are_not_removed() {
         let directory = tempfile::tempdir().unwrap();
         let folder = directory.path();
         let mine = of_this_boot(folder);
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_partial_file_is_left_over_when_no_run_can_be_writing_it() {
+    fn unlocked_partial_files_are_removed_after_their_grace_period() {
         const MINUTE: Duration = Duration::from_secs(60);
         let directory = tempfile::tempdir().unwrap();
         let folder = directory.path();

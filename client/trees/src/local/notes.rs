@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn a_note_is_for_the_next_run_and_for_one_at_a_time() {
+    fn note_persists_across_runs_and_is_exclusive() {
         let folder = tempfile::tempdir().unwrap();
         let take = |about: &[&[u8]]| Note::take_in(folder.path(), about);
         let (note, begun) = take(&[b"put", b"a"]).unwrap();
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn notes_that_nobody_comes_back_for_go_with_their_files() {
+    fn expired_notes_are_removed_with_their_partial_files() {
         let folder = tempfile::tempdir().unwrap();
         let partial = folder.path().join("partial");
         fs::write(&partial, "half").unwrap();
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn notes_of_local_files_stay_as_they_were() {
+    fn note_format_for_local_files_is_stable() {
         let source = r#"{"inode":3,"size":4,"modified":[5,6],"changed":[7,8]}"#;
         let note = format!(r#"{{"put":{{"file":1,"cookie":2,"source":{source}}}}}"#);
         let begun: ResumeState = serde_json::from_str(&note).unwrap();
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_is_of_one_file_with_all_its_attributes() {
+    fn copy_fingerprint_covers_inode_and_all_attributes() {
         let attributes = NewAttributes { mode: 0o644, uid: 1, gid: 2, mtime: None };
         let xattrs = [(Bytes::from("user.a"), Bytes::from("b"))];
         let first = SourceFingerprint::of_copy(InodeId(1), attributes, &xattrs);
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_note_says_nothing() {
+    fn malformed_note_is_ignored() {
         let folder = tempfile::tempdir().unwrap();
         fs::write(folder.path().join("a"), "{\"put\":{}}").unwrap();
         let (_, begun) = Note::open(folder.path().join("a")).unwrap();

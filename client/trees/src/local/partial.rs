@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn only_names_of_partial_files_are_taken_for_such() {
+    fn only_exact_partial_file_names_are_recognized() {
         let this = boot_digits().map(|digits| format!(".eggsctl-{digits}-0123456789abcdef.partial"));
         for (name, writer) in [
             (this.as_deref().unwrap_or("unknown"), this.as_ref().map(|_| PartialFileWriter::OfThisBoot)),
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_partial_file_goes_when_it_is_dropped() {
+    fn partial_file_is_removed_on_drop() {
         let directory = tempfile::tempdir().unwrap();
         let (partial, file) = Partial::create(&directory.path().join("f")).unwrap();
         assert_eq!(file.metadata().unwrap().mode() & 0o777, 0o600);
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn a_whole_file_gets_its_name() {
+    fn rename_publishes_file_and_respects_no_clobber() {
         let directory = tempfile::tempdir().unwrap();
         let local = directory.path().join("f");
         for create in [Partial::create, Partial::create_resumable] {
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn without_such_a_rename_nothing_is_replaced_either() {
+    fn hard_link_fallback_does_not_replace_existing_file() {
         let directory = tempfile::tempdir().unwrap();
         let local = directory.path().join("f");
         for (contents, works) in [("a", true), ("b", false)] {
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_file_is_continued_by_one_run_at_a_time() {
+    fn large_file_is_resumed_by_one_run_at_a_time() {
         let directory = tempfile::tempdir().unwrap();
         let (path, inode) = left(&directory);
         let (partial, file) = Partial::resume(path.clone(), inode).unwrap();
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_put_in_the_place_of_a_partial_file_is_not_continued() {
+    fn replaced_partial_file_is_not_resumed() {
         type Put = fn(&Path, &Path);
         let puts: [(&str, Put); 3] = [
             ("a link to a file of ours", |path, other| std::os::unix::fs::symlink(other, path).unwrap()),
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn a_partial_file_that_was_given_away_is_not_continued() {
+    fn partial_file_owned_by_another_user_is_not_resumed() {
         let directory = tempfile::tempdir().unwrap();
         let (path, inode) = left(&directory);
         let other = rustix::process::geteuid().as_raw() + 1;

@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn partial_files_are_not_read_from_a_directory() {
+    fn directory_listing_skips_partial_files() {
         let directory = tempfile::tempdir().unwrap();
         let names =
             [".eggsctl-4711-0.partial", ".eggsctl-0123456789abcdef.partial", ".eggsctl.partial", "file"];
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_small_file_is_read_whole_whatever_its_length_says() {
+    fn small_file_is_read_fully_regardless_of_reported_length() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("file");
         for length in [0, 1, 99, 100, 101] {
@@ -167,7 +167,7 @@ mod tests {
 
     /// Some programs preserve the modification time of files that they change.
     #[test]
-    fn a_change_shows_when_its_time_was_set_back() {
+    fn change_is_detected_when_mtime_is_restored() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("file");
         std::fs::write(&path, "before").unwrap();

@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn attributes_are_not_given_through_links() {
+    fn attributes_are_not_applied_through_symlinks() {
         let directory = tempfile::tempdir().unwrap();
         let real = directory.path().join("real");
         let link = directory.path().join("link");

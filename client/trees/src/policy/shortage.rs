@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn too_few_disks_or_domains_are_warned_of() {
+    fn warns_about_too_few_disks_or_domains() {
         let policies = eggs_proto::policy::defaults();
         assert_eq!(shortages(&policies, &disks(6, 6)), []);
         let [few] = &shortages(&policies, &disks(5, 5))[..] else { panic!() };

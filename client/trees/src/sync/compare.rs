@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn what_differs_is_told() {
+    fn classifies_differences_between_entries() {
         let marked = |name: &'static str| -> Xattrs { vec![(name.into(), "1".into())] };
         let mut there = Fingerprints::new(true, false);
         there.add(b"a", &file(3, 1_500_000_001));
@@ -436,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn times_count_as_far_as_the_file_system_keeps_them() {
+    fn times_are_compared_at_file_system_granularity() {
         let at = |time: i64| file(3, time.cast_unsigned());
         // The second time is before 1970.
         for (time, time_step) in
@@ -467,7 +467,7 @@ mod tests {
     }
 
     #[test]
-    fn etags_tell_files_with_one_crc_apart() {
+    fn etags_distinguish_files_with_equal_crc() {
         let local = |etag: &str, mtime| {
             let record = Record { etag: etag.to_owned(), ..Record::default() };
             SyncEntryState {
@@ -497,7 +497,7 @@ mod tests {
     }
 
     #[test]
-    fn contents_are_compared_of_files_of_the_same_size() {
+    fn contents_are_compared_only_for_equal_sizes() {
         let mut there = Fingerprints::new(true, true);
         there.add(b"a", &SyncEntryState { crc: Some(1), ..file(3, 1) });
         assert!(there.may_be_same(b"a", &file(3, 2)) && !there.may_be_same(b"a", &file(4, 2)));

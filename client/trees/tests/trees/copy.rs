@@ -21,7 +21,7 @@ fn photos(world: &World) -> PathBuf {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_tree_is_copied_in_within_and_out() {
+async fn put_copy_and_get_round_trip_a_tree() {
     let world = World::start().await;
     let photos = photos(&world);
     let back = world.folder.path().join("back");
@@ -55,7 +55,7 @@ async fn a_tree_is_copied_in_within_and_out() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_copy_continues_after_a_refusal() {
+async fn copy_continues_after_a_refused_path() {
     let world = World::start().await;
     world.files(&["/d/a"]).await;
     let photos = photos(&world);
@@ -73,7 +73,7 @@ async fn a_copy_continues_after_a_refusal() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_sync_copies_and_removes_what_differs() {
+async fn sync_copies_and_removes_differing_entries() {
     let world = World::start().await;
     world.files(&["/p/a", "/p/old/x", "/p/kept.tmp"]).await;
     let source = Location::Local(photos(&world));
@@ -114,7 +114,7 @@ async fn a_sync_copies_and_removes_what_differs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_sync_reads_local_files_whose_paths_are_too_long_for_the_kernel() {
+async fn sync_reads_local_paths_beyond_the_kernel_limit() {
     let world = World::start().await;
     let photos = photos(&world);
     let name = "n".repeat(200);

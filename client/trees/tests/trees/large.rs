@@ -10,7 +10,7 @@ use eggs_proto::{InodeId, InodeType, ShardId, Time};
 use crate::{World, path};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_diff_reads_only_the_names_that_have_changed() {
+async fn diff_reads_only_changed_names() {
     let world = World::start().await;
     let client = &world.client;
     // Shards refuse keep-alives until they have switched to the cluster's level.

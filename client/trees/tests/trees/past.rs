@@ -13,7 +13,7 @@ use crate::{World, path};
 
 /// GC-14. Every round after the first begins just after this client has read the snapshots.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_purge_spares_the_snapshot_that_another_client_has_just_made() {
+async fn purge_respects_snapshot_just_created_by_another_client() {
     let world = World::start().await;
     let client = &world.client;
     let other = Trees::new(&Client::connect(client.options().clone()).await.unwrap());
@@ -35,7 +35,7 @@ async fn a_purge_spares_the_snapshot_that_another_client_has_just_made() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_purge_takes_only_what_is_deleted_old_enough_and_in_no_snapshot() {
+async fn purge_respects_age_limit_and_snapshots() {
     let world = World::start().await;
     let trees = &world.trees;
     let all = PurgeOptions::new();
@@ -67,7 +67,7 @@ async fn a_purge_takes_only_what_is_deleted_old_enough_and_in_no_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_policy_says_how_long_the_versions_of_a_name_are_kept() {
+async fn keep_policy_determines_how_long_versions_are_kept() {
     let world = World::start().await;
     let trees = &world.trees;
     let directory = path("/d");

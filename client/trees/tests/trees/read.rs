@@ -35,7 +35,7 @@ fn sorted(mut words: Vec<String>) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_tree_is_added_up_searched_and_walked() {
+async fn totals_find_and_walk_report_a_tree() {
     let world = World::start().await;
     world.files(&FILES).await;
     let ((trees, events), view, top) = (recorded(&world), world.client.at(Time::ZERO), path("/d"));
@@ -108,7 +108,7 @@ async fn living_and_dead_entries_are_listed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn files_are_verified_summed_and_inspected() {
+async fn verify_checksum_and_inspect_work_on_files() {
     let world = World::start().await;
     world.files(&FILES).await;
     let ((trees, events), view) = (recorded(&world), world.client.at(Time::ZERO));

@@ -4,7 +4,7 @@ use eggs_trees::{Hint, RemoveOptions};
 use crate::{World, path};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_tree_is_removed_only_if_that_is_asked_for() {
+async fn removing_a_directory_requires_recursive() {
     let world = World::start().await;
     world.files(&["/d/a", "/d/e/b", "/d/e/f/c", "/other"]).await;
     let failed = world.trees.remove(&path("/d"), &RemoveOptions::new()).await.unwrap_err();

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use crate::{World, path};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_removed_tree_is_restored_as_a_dry_run_has_said() {
+async fn undelete_restores_tree_as_dry_run_predicts() {
     let world = World::start().await;
     world.files(&["/d/a", "/d/e/b"]).await;
     world.trees.remove(&path("/d"), &RemoveOptions::new().recursive(true)).await.unwrap();
@@ -39,7 +39,7 @@ async fn a_removed_tree_is_restored_as_a_dry_run_has_said() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_directory_is_restored_by_its_inode_whatever_became_of_its_path() {
+async fn directory_is_restored_by_inode_regardless_of_its_path() {
     let world = World::start().await;
     let client = &world.client;
     let recursive = RemoveOptions::new().recursive(true);
@@ -75,7 +75,7 @@ async fn a_directory_is_restored_by_its_inode_whatever_became_of_its_path() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn names_that_are_taken_or_were_moved_need_an_option() {
+async fn restoring_taken_or_moved_names_requires_options() {
     let world = World::start().await;
     world.files(&["/d/taken", "/d/moved"]).await;
     let then = UndeleteOptions::new().recursive(true).at(world.client.now());

@@ -60,7 +60,7 @@ async fn readers_skip_a_vanished_directory_unless_it_was_named() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn copies_never_take_a_vanished_directory_for_an_empty_one() {
+async fn copies_do_not_treat_vanished_directory_as_empty() {
     let world = World::start().await;
     world.files(&["/d/a", "/d/stays/b"]).await;
     let local = world.folder.path().join("copy");
@@ -109,7 +109,7 @@ async fn replace_and_purge(client: &Client, file: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_copy_has_the_file_that_has_replaced_a_vanished_one() {
+async fn copy_uses_the_replacement_of_a_purged_file() {
     let world = World::start().await;
     world.files(&["/d/a"]).await;
     tokio::time::timeout(Duration::from_secs(60), make_placeholder(&world.client)).await.unwrap();

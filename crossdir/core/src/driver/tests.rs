@@ -147,7 +147,7 @@ fn proposal(outputs: &[Output]) -> Command {
 }
 
 #[test]
-fn mkdir_from_beginning_to_end() {
+fn mkdir_runs_from_begin_to_retirement() {
     let mut rig = Rig::new();
     let out = rig.begin(mkdir(b"n"));
     let (shard, op, tag) = write(&out);
@@ -208,7 +208,7 @@ fn a_refused_mkdir_is_answered_before_it_is_cleaned_up() {
 }
 
 #[test]
-fn what_is_uncertain_is_repeated_with_growing_pauses() {
+fn uncertain_steps_are_retried_with_backoff() {
     let mut rig = Rig::new();
     let out = rig.begin(mkdir(b"n"));
     let (_, op, tag) = write(&out);
@@ -251,7 +251,7 @@ fn what_is_uncertain_is_repeated_with_growing_pauses() {
 }
 
 #[test]
-fn a_locked_edge_is_an_answer_for_the_caller_to_ask_again() {
+fn locked_edge_returns_busy() {
     let mut rig = Rig::new();
     let tag = write(&rig.begin(move_file())).2;
     let out = rig.refuse(tag, ShardError::Locked);
@@ -310,7 +310,7 @@ fn carry_through(rig: &mut Rig, out: &[Output], target: InodeId) -> Vec<Output> 
 }
 
 #[test]
-fn what_has_become_of_a_move_is_known() {
+fn resolve_reports_move_state_at_each_stage() {
     let mut rig = Rig::new();
     let tag = write(&rig.begin(move_file())).2;
     let state = |rig: &Rig| rig.driver.resolve(TransactionId(1));
@@ -340,7 +340,7 @@ fn what_has_become_of_a_move_is_known() {
 const TO: u64 = 1;
 
 #[test]
-fn moves_that_are_not_in_each_others_way_run_at_once() {
+fn independent_moves_run_concurrently() {
     let mut rig = Rig::new();
     let first = directory(3, 1);
     let second = directory(4, 1);
@@ -353,7 +353,7 @@ fn moves_that_are_not_in_each_others_way_run_at_once() {
 }
 
 #[test]
-fn a_move_waits_for_one_of_its_ancestors_and_reads_again() {
+fn move_waits_for_ancestor_move_and_rereads() {
     let mut rig = Rig::new();
     let first = directory(3, 1);
     let second = directory(4, 1);
@@ -378,7 +378,7 @@ fn a_move_waits_for_one_of_its_ancestors_and_reads_again() {
 }
 
 #[test]
-fn what_changed_while_it_was_read_is_read_again() {
+fn ancestors_changed_during_read_are_reread() {
     let mut rig = Rig::new();
     let first = directory(3, 1);
     let second = directory(4, 1);
@@ -401,7 +401,7 @@ fn owned_by(rig: &mut Rig, out: &[Output], owner: u64) -> Vec<Output> {
 }
 
 #[test]
-fn a_loop_is_answered_once_it_is_recorded() {
+fn loop_error_is_returned_only_after_it_is_recorded() {
     let mut rig = Rig::new();
     let target = directory(3, 1);
     let out = rig.begin(move_directory(target));
@@ -414,7 +414,7 @@ fn a_loop_is_answered_once_it_is_recorded() {
 }
 
 #[test]
-fn a_loop_above_the_new_parent_is_one_only_if_the_new_parent_is_still_there() {
+fn loop_is_reported_only_if_new_parent_still_exists() {
     let target = directory(3, 1);
     let above = directory(5, 5);
     let ends = [(above.0, CrossdirError::Loop), (InodeId::NULL.0, CrossdirError::NotFound)];
@@ -434,7 +434,7 @@ fn a_loop_above_the_new_parent_is_one_only_if_the_new_parent_is_still_there() {
 }
 
 #[test]
-fn what_was_cleared_goes_on_without_reading_and_before_what_was_not() {
+fn recovered_cleared_moves_resume_first_without_rereading() {
     let mut rig = Rig::new();
     let first = directory(3, 1);
     let second = directory(4, 1);
@@ -458,7 +458,7 @@ fn what_was_cleared_goes_on_without_reading_and_before_what_was_not() {
 }
 
 #[test]
-fn a_host_drives_only_if_no_other_has_taken_over_since() {
+fn takeover_fails_if_a_later_driver_exists() {
     let mut rig = Rig::new();
     let mut drives = |number| {
         rig.log(Driver::take_over().command.unwrap());
@@ -484,7 +484,7 @@ fn clearances_that_are_lost_are_proposed_again() {
 }
 
 #[test]
-fn lost_proposals_are_made_again() {
+fn lost_finish_proposals_are_retried() {
     let mut rig = Rig::new();
     let tag = write(&rig.begin(mkdir(b"n"))).2;
     rig.refuse(tag, ShardError::NotFound);
@@ -500,7 +500,7 @@ fn lost_proposals_are_made_again() {
 }
 
 #[test]
-fn a_new_driver_takes_up_what_is_unfinished_in_order_and_ignores_old_news() {
+fn new_driver_resumes_in_order_and_ignores_stale_input() {
     let mut rig = Rig::new();
     let effect = Effect::Begun {
         transaction: TransactionId(1),
@@ -525,7 +525,7 @@ fn a_new_driver_takes_up_what_is_unfinished_in_order_and_ignores_old_news() {
 }
 
 #[test]
-fn ends_wait_for_a_batch_and_a_batch_does_not_wait_when_full() {
+fn finish_batch_is_proposed_when_full_or_after_delay() {
     let mut rig = Rig::new();
     let mut tags = Vec::new();
     for n in 0..=RECORD_BATCH {
@@ -544,7 +544,7 @@ fn ends_wait_for_a_batch_and_a_batch_does_not_wait_when_full() {
 }
 
 #[test]
-fn what_finished_above_a_stuck_transaction_is_forgotten_when_nothing_of_it_can_be_late() {
+fn transaction_newer_than_stuck_one_is_forgotten_after_late_max() {
     let mut rig = Rig::new();
     rig.begin(mkdir(b"stuck"));
     let tag = write(&rig.begin(mkdir(b"n"))).2;
@@ -571,7 +571,7 @@ fn what_finished_above_a_stuck_transaction_is_forgotten_when_nothing_of_it_can_b
 }
 
 #[test]
-fn a_full_queue_is_busy_and_others_are_not() {
+fn full_lock_queue_refuses_only_its_own_requests() {
     let mut rig = Rig::new();
     let begin = |op| pb::BeginTransaction { op: Some(op), ..Default::default() };
     for _ in 0..=QUEUE_MAX {
@@ -585,7 +585,7 @@ fn a_full_queue_is_busy_and_others_are_not() {
 }
 
 #[test]
-fn every_refusal_of_a_shard_is_repeated_or_means_something_to_the_caller() {
+fn every_shard_error_is_retried_or_returned_to_caller() {
     for &error in ShardError::ALL {
         let mut rig = Rig::new();
         let tag = write(&rig.begin(mkdir(b"n"))).2;

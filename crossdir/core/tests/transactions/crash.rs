@@ -229,7 +229,7 @@ fn run(scenario: &Scenario, kill_at: Option<u64>, seed: u64, weather: FaultRates
 
 #[test]
 #[ignore = "in the full suite"]
-fn killed_before_every_output_it_ends_the_same() {
+fn driver_crash_before_any_output_gives_same_result() {
     let mut killed = 0;
     for scenario in scenarios() {
         let (undisturbed, outputs, _) = run(&scenario, None, 1, FaultRates::default());
@@ -246,7 +246,7 @@ fn killed_before_every_output_it_ends_the_same() {
 
 #[test]
 #[ignore = "in the full suite"]
-fn lost_doubled_and_late_messages_change_nothing() {
+fn lost_duplicated_and_delayed_messages_give_same_result() {
     let weather = FaultRates { lose: 25, double: 25, late_ms: 20_000, crash: 10 };
     for scenario in scenarios() {
         for seed in 1..=20 {
@@ -259,7 +259,7 @@ fn lost_doubled_and_late_messages_change_nothing() {
 
 /// DESIGN 7: one coordinator write, two shard writes, one batched completion.
 #[test]
-fn mkdir_costs_what_the_design_says() {
+fn mkdir_write_count_matches_design() {
     let mut world = World::new(1, FaultRates::default());
     let first = world.begin(&mkdir(ROOT, b"x"), 0, 0).unwrap();
     assert!(world.run_until(1, |world| world.answers.contains_key(&first)));
@@ -275,7 +275,7 @@ fn mkdir_costs_what_the_design_says() {
 
 /// A shard without a leader stops only the transactions that need it and those that conflict with them.
 #[test]
-fn a_stuck_transaction_holds_up_only_those_that_conflict_with_it() {
+fn stuck_transaction_blocks_only_conflicting_ones() {
     let mut world = World::new(1, FaultRates::default());
     let tree = plant(&mut world);
     let stuck_shard = InodeId(tree.d).shard();
@@ -320,7 +320,7 @@ fn a_stuck_transaction_holds_up_only_those_that_conflict_with_it() {
 /// transaction. A second move of the directory, under the renamed entry, must wait until the first has set
 /// the owner. Otherwise a retry of the first move's step could be applied last.
 #[test]
-fn a_directory_that_is_moved_on_has_its_last_owner() {
+fn directory_moved_twice_ends_with_latest_owner() {
     for wait in 1..20 {
         let mut world = World::new(wait, FaultRates::default());
         let a = make(&mut world, ROOT, b"a");
@@ -360,7 +360,7 @@ fn a_directory_that_is_moved_on_has_its_last_owner() {
 /// XD-8: a move of a directory that was answered, but whose end is not recorded, is run again after a crash.
 /// It must not read the tree as later moves have left it.
 #[test]
-fn a_move_run_again_finds_the_tree_as_it_was() {
+fn replayed_move_does_not_reread_ancestors() {
     let mut world = World::new(1, FaultRates::default());
     let tree = plant(&mut world);
     world.mute = true;
@@ -387,7 +387,7 @@ fn a_move_run_again_finds_the_tree_as_it_was() {
 
 /// Checks XD-10, and SH-13 on the shards' side.
 #[test]
-fn a_step_that_comes_after_the_end_does_not_run() {
+fn late_step_of_forgotten_transaction_is_refused() {
     let mut world = World::new(3, FaultRates::default());
     let tree = plant(&mut world);
     let op = rename((tree.a, b"f"), tree.f, (tree.b, b"f"), pb::Replace::Refuse);

@@ -104,7 +104,7 @@ fn pairs(operations: &[Operation]) -> impl Iterator<Item = (&Operation, &Operati
 
 #[test]
 #[ignore = "in the full suite"]
-fn every_pair_in_every_order() {
+fn every_pair_is_correct_in_every_interleaving() {
     let all_crash = full() || std::env::var("EGGS_EXPLORE").is_ok_and(|value| value == "crashes");
     let tree = scenario::plant();
     let operations = scenario::operations(&tree.places);
@@ -137,7 +137,7 @@ fn every_pair_in_every_order() {
 
 #[test]
 #[ignore = "in the full suite"]
-fn some_triples() {
+fn selected_triples_are_correct_in_every_interleaving() {
     let tree = scenario::plant();
     let operations = scenario::operations(&tree.places);
     let bounds = if full() {
@@ -154,7 +154,7 @@ fn some_triples() {
 /// coordinator.
 #[test]
 #[ignore = "in the full suite"]
-fn a_shard_alone_beside_every_transaction() {
+fn shard_local_operations_interleave_with_every_transaction() {
     let (tree, operations) = together::plant();
     let beside = pairs(&operations)
         .filter(|(first, second)| (first.alone || second.alone) && first.meets(second))
@@ -180,7 +180,7 @@ fn a_shard_alone_beside_every_transaction() {
 /// Runs a move that replaces an empty directory concurrently with the transactions that conflict with it.
 #[test]
 #[ignore = "in the full suite"]
-fn a_replaced_directory_beside_other_transactions() {
+fn directory_replacement_interleaves_with_conflicting_transactions() {
     let (tree, operations) = together::plant();
     let bounds = if full() { CRASH } else { UNDISTURBED };
     let sets = ["/c over /a/e", "/a/e over /a/b"].into_iter().flat_map(|name| {
@@ -198,7 +198,7 @@ fn a_replaced_directory_beside_other_transactions() {
 /// a half removed directory.
 #[test]
 #[ignore = "in the full suite"]
-fn a_move_and_those_that_turn_the_tree_round() {
+fn move_is_not_redecided_after_later_moves_invert_the_tree() {
     let tree = scenario::plant();
     let mut operations = scenario::operations(&tree.places);
     operations.push(scenario::below_itself(&tree.places));
@@ -218,7 +218,7 @@ fn conflicts(operations: &[Operation]) -> impl Iterator<Item = Vec<&Operation>> 
 
 #[test]
 #[ignore = "in the full suite"]
-fn two_crashes() {
+fn conflicting_pairs_survive_two_crashes() {
     let tree = scenario::plant();
     let operations = scenario::operations(&tree.places);
     let bounds = Bounds { crashes: 2, ..UNDISTURBED };
@@ -229,7 +229,7 @@ fn two_crashes() {
 /// XD-8: a driver that was replaced without knowing it does no harm.
 #[test]
 #[ignore = "in the full suite"]
-fn a_replaced_driver_lives_on() {
+fn replaced_driver_that_keeps_running_is_harmless() {
     let tree = scenario::plant();
     let operations = scenario::operations(&tree.places);
     let bounds = Bounds { lives_on: true, in_order: !full(), ..CRASH };
@@ -246,7 +246,7 @@ fn a_replaced_driver_lives_on() {
 /// that.
 #[test]
 #[ignore = "in the full suite"]
-fn forgetting_beside_an_older_one() {
+fn transaction_is_safely_forgotten_while_older_one_runs() {
     let tree = scenario::plant();
     let operations = scenario::operations(&tree.places);
     let bounds = Bounds { hasty_ms: FORGETTING_MS, brief: false, in_order: !full(), ..CRASH };
@@ -257,7 +257,7 @@ fn forgetting_beside_an_older_one() {
 
 #[test]
 #[ignore = "in the full suite"]
-fn a_lost_message() {
+fn conflicting_pairs_survive_a_lost_message() {
     let tree = scenario::plant();
     let operations = scenario::operations(&tree.places);
     let bounds = Bounds { losses: 1, crashes: u32::from(full()), ..UNDISTURBED };
@@ -279,12 +279,12 @@ fn finds(what: &str, names: &[&str], spoil: impl Fn(&mut state::State)) {
 
 #[test]
 #[ignore = "in the full suite"]
-fn a_shard_that_forgets_its_answers_is_found() {
+fn explorer_detects_shard_that_forgets_replies() {
     finds("answered otherwise before", &["/c/g to /a/g", "mkdir /c/b"], |state| state.forgetful = true);
 }
 
 #[test]
 #[ignore = "in the full suite"]
-fn a_loop_is_found() {
+fn explorer_detects_directory_loop() {
     finds("is in a loop", &["/a to /c/a", "/c to /a/c"], |state| state.blind = true);
 }

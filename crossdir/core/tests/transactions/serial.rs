@@ -206,7 +206,7 @@ fn storm(seed: u64) -> FaultRates {
 
 #[test]
 #[ignore = "in the full suite"]
-fn the_outcome_is_that_of_one_after_the_other() {
+fn concurrent_transactions_are_linearizable() {
     let (mut kills, mut done, mut refusals) = (0, 0, BTreeMap::<u32, u32>::new());
     for seed in seeds() {
         let _replay = Seed(seed);
@@ -286,7 +286,7 @@ fn alone(rng: &mut Rng, world: &World, directory: u64) -> pb::WriteOp {
 /// consistent (XD-11), and each call must have one reply (XD-2, checked by `World`).
 #[test]
 #[ignore = "in the full suite"]
-fn the_namespace_is_whole_whatever_clients_do_meanwhile() {
+fn namespace_stays_consistent_with_concurrent_shard_writes() {
     for seed in seeds() {
         let _replay = Seed(seed);
         let mut world = World::new(seed, FaultRates::default());

@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_allowed_name_becomes_a_plain_one_of_its_own() {
+    fn allowed_names_map_to_distinct_plain_names() {
         let claim = "pvc-0b6f3c0e-6a52-4f0b-9d0c-0123456789ab";
         assert_eq!(ResourceName::requested(claim).unwrap().as_str(), claim);
         let odd = [
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn no_id_leads_out_of_the_root() {
+    fn volume_ids_cannot_escape_the_root() {
         for id in [
             "a",
             "volume:",

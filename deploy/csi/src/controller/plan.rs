@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_parameter_is_named() {
+    fn invalid_parameter_is_named_in_error() {
         let given = [("mode", "2770"), ("gid", "100"), ("files", "5"), ("csi.storage.k8s.io/pv/name", "a")];
         let usual = parameters(&[]).unwrap();
         assert_eq!(parameters(&given), Ok(Parameters { mode: 0o2770, gid: 100, files: Some(5), ..usual }));
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_claim_of_a_snapshot_that_never_writes_is_read_only() {
+    fn only_non_writing_snapshot_claims_are_read_only() {
         let snapshot = Some(Content::Snapshot("snapshot:s".to_owned()));
         let is_read_only = |modes: &[Mode], content| claim(modes, content).unwrap().is_read_only;
         assert!(is_read_only(&[Mode::MultiNodeReaderOnly], snapshot.clone()));
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repeated_request_must_fit_the_volume() {
+    fn repeated_request_must_match_existing_volume() {
         let empty = claim(&[Mode::SingleNodeWriter], None).unwrap();
         for fitting in [range(0, 0), range(10, 10), range(5, 0), range(0, 20)] {
             assert_eq!(empty.check_same(10, &empty, fitting), Ok(()));
@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_outlives_its_entry() {
+    fn page_token_stays_valid_after_its_entry_is_removed() {
         let page = |token, entries, ids: &[&'static str]| {
             PageRequest::parse(token, entries, |id| id.len() == 1)
                 .map(|page| page.of(ids.iter().copied(), |id| id))

@@ -202,7 +202,7 @@ mod tests {
     const SNAPSHOT: &str = r#"{"volume":"volume:a","path":"/volumes/a","directory":7,"bytes":1024,"instant":9,"is_deleted":false}"#;
 
     #[test]
-    fn records_keep_their_text() {
+    fn records_round_trip_through_golden_json() {
         let volume: VolumeRecord = serde_json::from_str(VOLUME).unwrap();
         assert_eq!(serde_json::to_string(&volume).unwrap(), VOLUME);
         let snapshot: SnapshotRecord = serde_json::from_str(SNAPSHOT).unwrap();

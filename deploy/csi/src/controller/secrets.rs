@@ -183,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_api_on_this_machine_may_be_plain() {
+    fn plain_http_is_allowed_only_for_loopback() {
         for text in ["https://api.example:6443", "http://127.0.0.1:8001", "http://[::1]:8001"] {
             assert!(api_url(text).is_ok(), "{text}");
         }

@@ -157,13 +157,13 @@ mod tests {
     }
 
     #[test]
-    fn padding_and_priority_stay() {
+    fn padding_and_priority_are_preserved() {
         let frame = |value: &[u8]| [&b"\x02\x41\x01\x41\x01\x41\x41"[..], value, b"\0\0"].concat();
         assert_eq!(with_replaced_authority(&frame(b"\x02/s"), PADDED | PRIORITY), frame(&REPLACEMENT));
     }
 
     #[test]
-    fn what_is_cut_off_or_empty_stays() {
+    fn truncated_or_empty_authority_is_left_unchanged() {
         let block = b"\x83\x44\x02/a\x41\x09/csi.sock";
         for flags in [0, PADDED, PADDED | PRIORITY] {
             for length in 0..block.len() {

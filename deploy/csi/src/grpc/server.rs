@@ -127,18 +127,18 @@ pub async fn serve(listener: UnixListener, routes: GrpcRoutes, stop: Cancellatio
 impl UnixGrpcServer {
     async fn connection(self: Arc<Self>, socket: UnixStream) {
         let (from_client, to_client) = socket.into_split();
-        let (mended, mut to_parser) = tokio::io::duplex(PIPE_BYTES);
-        let mending = async move {
+        let (repaired, mut to_parser) = tokio::io::duplex(PIPE_BYTES);
+        let repairing = async move {
             let _ = authority::copy(from_client, &mut to_parser).await;
             let _ = to_parser.shutdown().await;
             // Keep waiting. The parser sees the end of the stream and closes the connection.
             std::future::pending::<()>().await;
         };
         let service = hyper::service::service_fn(move |request| Arc::clone(&self).answer(request));
-        let io = TokioIo::new(tokio::io::join(mended, to_client));
+        let io = TokioIo::new(tokio::io::join(repaired, to_client));
         let serving = http2::Builder::new(TokioExecutor::new()).serve_connection(io, service);
         tokio::select! {
-            () = mending => {}
+            () = repairing => {}
             served = serving => {
                 if let Err(error) = served {
                     tracing::debug!(%error, "a connection failed");
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_that_names_the_socket_as_its_authority_is_answered() {
+    async fn socket_path_as_authority_is_accepted() {
         let folder = tempfile::tempdir().unwrap();
         let socket = folder.path().join("csi.sock");
         start(&socket);

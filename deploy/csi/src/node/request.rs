@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn a_place_is_absolute_and_not_the_root() {
+    fn paths_must_be_absolute_and_not_the_root() {
         assert_eq!(place("/nowhere/a/", "path").unwrap(), Path::new("/nowhere/a"));
         for path in ["", "/", "a", "/a/.."] {
             assert!(place(path, "path").is_err(), "{path}");

@@ -169,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_is_read_by_older_programs_and_removal_spares_files() {
+    fn record_ignores_unknown_fields_and_removal_spares_mounted_files() {
         let scratch = tempfile::tempdir().unwrap();
         let state = StateDir::open(&StateArgs { state_dir: scratch.path().to_owned() }).unwrap();
         let folder = state.of_volume("../a:b");

@@ -71,7 +71,7 @@ fn named(manifest: &Manifest, sites: &[Site], given: &[Site], replaced: &[BlockS
 }
 
 #[test]
-fn disks_are_followed_and_added() {
+fn moved_disks_are_tracked_and_new_ones_added() {
     let named = |sites: [Site; 2], given: &[Site]| named(&manifest(), &sites, given, &[]);
     let a = || disk("/a", 1);
     let b = || disk("/b", 2);
@@ -103,7 +103,7 @@ fn disks_are_followed_and_added() {
 }
 
 #[test]
-fn a_new_disk_is_made_only_for_one_that_was_given_up_and_on_a_mounted_file_system() {
+fn new_disk_requires_written_off_slot_and_mounted_file_system() {
     let free = manifest().with_free([0].into());
     let replaced = [BlockServiceId(1)];
     for (manifest, is_given, replaced, if_mounted, if_not) in [
@@ -124,7 +124,7 @@ fn a_new_disk_is_made_only_for_one_that_was_given_up_and_on_a_mounted_file_syste
 }
 
 #[test]
-fn a_path_may_have_a_class() {
+fn disk_path_parses_optional_storage_class() {
     for (text, path, storage_class) in
         [("/mnt/a", "/mnt/a", None), ("a:hdd", "a", Some(2)), ("a:b/", "a:b", None)]
     {

@@ -48,7 +48,7 @@ async fn start_and_stop(data: &Path, after: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_lost_file_or_host_stops_three_replicas() {
+async fn three_replicas_start_after_losing_any_file_or_host() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("cluster");
     let mut more = More::default();
@@ -100,7 +100,7 @@ async fn no_lost_file_or_host_stops_three_replicas() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn disks_that_a_restore_has_taken_name_its_directory() {
+async fn error_for_taken_over_disks_names_the_restored_directory() {
     let directory = tempfile::tempdir().unwrap();
     let old = directory.path().join("old");
     let new = directory.path().join("new");

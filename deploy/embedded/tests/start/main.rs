@@ -25,7 +25,7 @@ fn replicated(data: &Path) -> Config {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_keeps_its_id_and_has_one_process() {
+async fn cluster_keeps_its_id_and_refuses_a_second_process() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("cluster");
     let first = Cluster::start(config(&data)).await.unwrap();
@@ -44,7 +44,7 @@ async fn a_cluster_keeps_its_id_and_has_one_process() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn missing_parts_are_not_made_anew_and_lost_disks_do_not_stop_it() {
+async fn missing_stores_prevent_start_but_lost_disks_do_not() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("cluster");
     Cluster::start(config(&data)).await.unwrap().stop().await;
@@ -78,7 +78,7 @@ async fn a_foreign_folder_is_left_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn three_hosts_start_stop_and_keep_their_number() {
+async fn three_hosts_restart_and_replica_count_is_fixed() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("cluster");
     let listen = ([127, 0, 0, 1], eggs_testkit::reserve_ports([127, 0, 0, 1].into(), 3).port()).into();
@@ -111,7 +111,7 @@ async fn three_hosts_start_stop_and_keep_their_number() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_minority_of_hosts_may_have_lost_everything() {
+async fn cluster_starts_with_minority_of_hosts_wiped() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("cluster");
     Cluster::start(replicated(&data)).await.unwrap().stop().await;

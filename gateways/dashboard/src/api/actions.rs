@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_risky_has_a_warning_and_what_is_impossible_a_refusal() {
+    fn risky_actions_warn_and_impossible_ones_are_refused() {
         let mut map = map();
         map.block_services[1].id = 1;
         let id = BlockServiceId(map.block_services[0].id).to_string();
@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn giving_up_a_working_disk_while_another_is_missing_has_both_warnings() {
+    fn removing_working_disk_while_another_is_missing_gives_both_warnings() {
         let mut map = map();
         let id = BlockServiceId(map.block_services[0].id).to_string();
         for flags in [flags::STALE, flags::LOST | flags::DECOMMISSIONED] {

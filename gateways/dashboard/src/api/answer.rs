@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_not_safe_while_their_bucket_is_away() {
+    fn files_are_not_safe_while_their_bucket_is_offline() {
         let mut map = map();
         let flags = flags::BUCKET | flags::LOST;
         let path = "s3://cold".to_owned();

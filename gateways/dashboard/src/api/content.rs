@@ -227,7 +227,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_large_upload_that_waits_holds_up_no_small_one() {
+    async fn waiting_large_upload_does_not_block_small_ones() {
         let transfers = TransferBudgets::default();
         let _running = transfers.for_upload(None).reserve(u64::MAX).await.unwrap();
         let mut large = Box::pin(transfers.for_upload(Some(1 << 30)).reserve(1 << 20));

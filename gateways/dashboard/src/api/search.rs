@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_text_is_part_of_a_name_unless_it_has_wildcards() {
+    fn search_text_matches_substrings_unless_it_has_wildcards() {
         for (text, name, matches) in [
             ("port", "Report.txt", true),
             ("É", "café", true),

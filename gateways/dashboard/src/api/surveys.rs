@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn one_too_many_is_busy_until_another_ends() {
+    async fn request_over_the_limit_is_busy_until_another_ends() {
         let surveys = Surveys::default();
         let mut running = Vec::new();
         for _ in 0..RUNNING_MAX {

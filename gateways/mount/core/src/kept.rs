@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_used_longest_ago_makes_room() {
+    fn least_recently_used_values_are_evicted_first() {
         let mut kept = BudgetedLruCache::new(30);
         (1..=3).for_each(|key| kept.insert(key, key * 100, 10));
         assert_eq!(kept.get(&1), Some(&mut 100));

@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_number_of_a_directory_tells_an_inode() {
+    fn only_directory_numbers_map_back_to_an_inode() {
         let inode = |kind| InodeId::new(kind, ShardId(200), 1 << 40);
         let directory = inode(InodeType::Directory);
         assert_eq!(number(directory, directory.0).directory(), Some(directory));

@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn directories_above_are_asked_for_once() {
+    fn ancestor_policies_are_fetched_only_once() {
         let mut known = KnownPolicies::default();
         let mut tree = tree();
         let mut now = Duration::ZERO;
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_known_is_bounded_and_deep_trees_are_gathered_whole() {
+    fn cache_is_bounded_and_deep_trees_resolve_completely() {
         let depth = 2 * DIRECTORIES_MAX as u64;
         let parent = |number| if number == 1 { InodeId::ROOT } else { directory(number - 1) };
         let mut tree: Tree =

@@ -198,7 +198,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_keeps_a_mount_away_is_said_in_words() {
+    fn mount_errors_are_explained_in_plain_words() {
         let missing = |error: io::Error| explained(error).to_string();
         assert!(missing(io::ErrorKind::NotFound.into()).contains("fusermount3 is not installed"));
         assert!(missing(rustix::io::Errno::NOENT.into()).contains("/dev/fuse"));
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn links_lead_to_the_mountpoint() {
+    fn symlinks_resolve_to_the_mountpoint() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().canonicalize().unwrap();
         std::fs::create_dir_all(path.join("m/below")).unwrap();
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_in_a_directory_is_found() {
+    fn processes_using_a_directory_are_listed() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().canonicalize().unwrap();
         let _open = std::fs::File::create(path.join("f")).unwrap();

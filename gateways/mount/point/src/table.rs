@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_of_the_table() {
+    fn mountinfo_lines_are_parsed() {
         let line =
             br"36 35 0:51 / /mnt/a\040b rw,nosuid shared:1 - fuse.eggsfs 127.0.0.1:5000:/x\134 rw,user_id=0";
         let mounted = parse(line).unwrap();

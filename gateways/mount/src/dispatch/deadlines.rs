@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_is_killed_is_told_by_the_status() {
+    fn pending_sigkill_is_detected_from_proc_status() {
         let status = |mask: &str| format!("Name:\tcat\nSigPnd:\t{mask}\nShdPnd:\t0000000000000100\n");
         assert!(is_killed_by(&status("0000000000000100")));
         // SIGURG, which Go sends to itself.

@@ -15,8 +15,8 @@ use parking_lot::Mutex;
 use crate::backend::errors::errno;
 use crate::backend::{found, is_out_of_reach};
 use crate::dispatch::RunningMount;
+use crate::handle_locations::HandleLocationStore;
 use crate::kernel::Responder;
-use crate::sightings::HandleLocationStore;
 
 /// Maximum number of cached directories. At the limit, all are dropped.
 const DIRECTORIES_MAX: usize = 16_384;

@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_empty_directories_are_fit() {
+    fn mountpoint_must_be_an_empty_directory() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("m");
         assert!(matches!(prepare(&path), Err(Unfit::Io(error)) if error.kind() == io::ErrorKind::NotFound));
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn what_programs_write_is_not_kept_in_the_mount_itself() {
+    fn staging_directory_cannot_be_inside_the_mount() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().canonicalize().unwrap();
         let mountpoint = path.join("m");

@@ -345,7 +345,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_is_found_by_its_mountpoint_while_it_lives() {
+    fn live_process_is_found_by_its_mountpoint() {
         let mountpoint = Path::new("/nowhere/a\nb");
         let record = MountStatusFile::create(mountpoint, "0:0").unwrap();
         record.note(3, 1, Some("stat of /a:\nno answer"), "");

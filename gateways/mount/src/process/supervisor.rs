@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_killed_process_is_replaced_and_one_that_has_ended_is_not() {
+    async fn killed_process_is_restarted_but_exited_process_is_not() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("starts").display().to_string();
         for code in [0, i32::from(LOST)] {
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn mount_processes_are_ended_late_if_they_may_say_so() {
+    fn oom_score_is_lowered_when_permitted() {
         let may = std::fs::write(OOM_SCORE, "-1").is_ok();
         stay_alive();
         let score = std::fs::read_to_string(OOM_SCORE).unwrap();
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_process_that_does_not_mount_is_not_started_again() {
+    async fn process_that_fails_to_mount_is_not_restarted() {
         let stop = CancellationToken::new();
         let status = supervise(|| shell("exit 3"), &stop, |_| Ok(())).await.unwrap();
         assert_eq!(status.code(), Some(3));

@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn proc_says_what_a_closer_is_doing() {
+    fn closer_state_is_read_from_proc() {
         let proc = tempfile::tempdir().unwrap();
         let proc = proc.path();
         add(proc, 10, LIVING, 0, &[(5, "0100000"), (6, "0100001")]);
@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn threads_that_look_are_used_again() {
+    async fn proc_reader_threads_are_reused() {
         let closers = CloserInspector::new(watch::Sender::default());
         let question =
             CloseQuery { thread: std::process::id(), opener: 0, file: u64::MAX, look: Look::Descriptors };

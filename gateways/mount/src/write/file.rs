@@ -339,7 +339,7 @@ mod tests {
     /// The file counts as open for writing until the release completes, so a program that opens it sees the
     /// unpublished data.
     #[tokio::test]
-    async fn a_release_waits_for_its_end_however_long_that_takes() {
+    async fn release_never_times_out() {
         let (requests, mut received) = mpsc::channel(REQUESTS_MAX);
         let file =
             WritableFile { requests, moved: UploadProgress::default(), grace: Duration::from_millis(1) };

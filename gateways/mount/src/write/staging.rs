@@ -350,7 +350,7 @@ mod tests {
     const GRACE: Duration = Duration::from_secs(3600);
 
     #[tokio::test]
-    async fn bytes_come_back_from_memory_and_from_disk() {
+    async fn written_bytes_are_read_back_from_memory_and_disk() {
         let directory = tempfile::tempdir().unwrap();
         let staging = Staging::new(directory.path().join("staging"), 8 << 20, GRACE);
         let stage = staging.stage();
@@ -388,7 +388,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_overflow_covers_earlier_bytes_within_the_same_limit() {
+    async fn overflow_overlays_earlier_bytes_and_counts_against_the_limit() {
         let not_a_directory = tempfile::NamedTempFile::new().unwrap();
         let staging = Staging::new(not_a_directory.path().to_owned(), 10, GRACE);
         let stage = staging.stage();

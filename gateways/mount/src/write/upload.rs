@@ -464,7 +464,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_streamed_version_gets_what_was_changed_meanwhile() {
+    fn streamed_version_gets_attributes_changed_during_upload() {
         let xattr = |name: &'static str, value: &'static str| (Bytes::from(name), Bytes::from(value));
         let given = |mode, xattrs| VersionAttributes {
             new: NewAttributes { mode, uid: 1, gid: 2, mtime: Some(3) },

@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn unsigned_chunks_are_cut_and_signed_ones_stay() {
+    fn unsigned_chunks_are_split_and_signed_chunks_are_unchanged() {
         assert_eq!(
             passed(false, "5\r\nhello\r\n0\r\na:b\r\n\r\n", 3).unwrap(),
             "3\r\nhel\r\n2\r\nlo\r\n0\r\na:b\r\n\r\n"
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_or_too_large_is_refused() {
+    fn truncated_or_oversized_bodies_are_rejected() {
         for body in
             ["5\r\nhello\r\n", "5\r\nhelloo\r\n0\r\n", "5\r\nhello0\r\n", "x\r\n", "5\n", &"0".repeat(300)]
         {

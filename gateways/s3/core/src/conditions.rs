@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn etags_count_before_times() {
+    fn etag_conditions_take_precedence_over_time_conditions() {
         for (if_match, if_none_match, if_modified_since, if_unmodified_since, expected) in [
             (None, None, None, None, Some(true)),
             (Some(r#""x", "e""#), None, None, Some(9), Some(true)),
@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_need_the_expected_object() {
+    fn conditional_writes_require_the_expected_object() {
         for (if_match, if_none_match, etag, code) in [
             (None, Some("*"), None, None),
             (None, Some("*"), Some("e"), Some("PreconditionFailed")),

@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn an_origin_matches_whole() {
+    fn origin_patterns_must_match_the_whole_origin() {
         let listed = ["HTTPS://app.test:443/", "https://*.example.com"].map(|text| origin(text).unwrap());
         for (page, is_allowed) in [
             ("https://app.test", true),
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_stay_within_the_list_and_narrow_it() {
+    fn bucket_rules_can_only_narrow_the_gateway_origins() {
         let listed = ["https://*.test".to_owned()];
         for (wrong, code) in [
             (rule("*", "GET"), "InvalidRequest"),

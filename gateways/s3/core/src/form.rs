@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn half_a_signature_is_not_anonymous() {
+    fn incomplete_signature_is_rejected_not_treated_as_anonymous() {
         assert_eq!(form("key=a").signature(), Ok(None));
         assert_eq!(form(V4).signature().unwrap().unwrap().key_id, "k");
         for wrong in [
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_become_headers_but_never_another_operation() {
+    fn fields_become_headers_but_cannot_change_the_operation() {
         let given = form(&format!("{V4}&acl=private&content-length=1&expires=&host=h&x-amz-meta-a="));
         assert_eq!(given.headers().unwrap(), [("x-amz-acl", "private"), ("x-amz-meta-a", "")]);
         assert!(form("x-amz-copy-source=b/secret").headers().is_err());

@@ -376,7 +376,7 @@ mod tests {
 
     /// S3-1.
     #[test]
-    fn only_signed_headers_count() {
+    fn unsigned_headers_and_invalid_signing_are_rejected() {
         let smuggled = (
             "authorization",
             "AWS4-HMAC-SHA256 Credential=k,SignedHeaders=host;x-amz-acl,/x, SignedHeaders=host, Signature=s",
@@ -407,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_names_our_way() {
+    fn rejection_suggests_the_eggsfs_alternative() {
         for (operation, header, way) in [
             ("PutBucketPolicy", "host", "eggsctl grant"),
             ("GetObjectAcl", "host", "eggsctl grant"),
@@ -421,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn promises_are_refused_and_the_rest_is_ignored() {
+    fn unsupported_guarantees_are_rejected_and_other_extras_ignored() {
         for (operation, header, query, is_taken) in [
             ("PutObject", ("x-amz-acl", "private"), "x-id=PutObject", true),
             ("PutObject", ("x-amz-acl", "public-read-write"), "", false),

@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_host_below_a_domain_names_a_bucket() {
+    fn only_subdomains_of_a_configured_domain_name_a_bucket() {
         let domains = ["Example.com", "s3.example.com"].map(|text| domain(text).unwrap());
         for (host, expected) in [
             ("data.s3.example.com", Ok(Some("data"))),

@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_paths_that_stay_in_their_bucket() {
+    fn keys_cannot_escape_their_bucket() {
         let key = Key::parse("a/b c/.d").unwrap();
         assert_eq!((key.directories, key.file), (vec!["a".into(), "b c".into()], Some(".d".into())));
         assert_eq!(Key::parse("a/").unwrap(), Key { directories: vec!["a".into()], file: None });
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn an_object_beside_a_directory_keeps_its_key() {
+    fn object_with_the_name_of_a_directory_keeps_its_key() {
         let name = beside(b"a").unwrap();
         assert_eq!((of_name(&name, true), of_name(&name, false)), (Some("a"), None));
         assert_eq!((beside(&[b'x'; 254]), of_name(b"\xe9", true)), (None, None));

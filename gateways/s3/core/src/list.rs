@@ -392,7 +392,7 @@ mod tests {
         /// S3-3. The characters sort before and after the slash.
         #[test]
         #[ignore = "in the full suite"]
-        fn pages_are_those_of_a_sorted_map(
+        fn pages_match_a_sorted_map_model(
             keys in prop::collection::btree_set("([ab-][-.0a]{0,2}/){0,3}([ab-][-.0a]{0,2})?", 0..40),
             prefix in "[-.ab/]{0,3}|",
             delimiter in "|/|-|a/|/a|\\.",
@@ -426,7 +426,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_takes_few_rounds() {
+    fn page_needs_few_read_rounds() {
         let tree = ModelDirectoryTree::of(&(0..3000).map(|n| format!("{:02}/{n:04}", n / 100)).collect());
         let rounds = |delimiter: &str, after: &str| {
             let delimiter = delimiter.to_owned();
@@ -437,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_key_reaches_is_left_out() {
+    fn entries_without_a_valid_key_are_omitted() {
         let file = || Node::File(String::new());
         let empty = Node::Directory(1, Shown::WhileEmpty(String::new()));
         let names: [&[u8]; 5] = [b".eggs-uploads", b"bell\x07", b"empty", b"latin\xe9", b"link"];

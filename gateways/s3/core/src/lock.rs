@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn the_headers_of_an_upload_are_validated_before_the_mode_is_refused() {
+    fn upload_lock_headers_are_validated_before_governance_is_rejected() {
         for (mode, until, hold, policy, expected) in [
             (None, None, Some("OFF"), None, ""),
             (None, None, Some("ON"), ON, ""),
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn a_retention_that_holds_is_only_extended() {
+    fn active_retention_can_only_be_extended() {
         let locked = VersionState { locked_until: 250 * SECOND_NS, ..Default::default() };
         let ended = VersionState { locked_until: 5, ..Default::default() };
         for (mode, until, state, expected) in [

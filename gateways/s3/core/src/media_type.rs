@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_extension_decides() {
+    fn type_is_chosen_by_the_last_extension() {
         for (name, expected) in [
             ("a/i.HTML", "text/html"),
             ("i.html.gz", "application/gzip"),
@@ -117,7 +117,7 @@ mod tests {
 
     /// DB-4.
     #[test]
-    fn no_attachment_has_a_type_that_browsers_run() {
+    fn attachments_never_get_a_type_that_browsers_execute() {
         let by_name = [".html", ".xhtml", ".svg", ".xml", ".js", ".css", ".wasm"];
         let stored = ["Text/HTML ;a=b", "text/jscript", "image/png;a, text/html", "text/plain\n", "png", ""];
         for active in by_name.map(|name| of_name(name.as_bytes())).into_iter().chain(stored) {

@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_is_one_name_and_ends_after_seven_days() {
+    fn upload_id_round_trips_and_expires_after_seven_days() {
         let id = UploadId { began_ns: 5, random: u64::MAX, depth: 2 };
         assert_eq!(UploadId::parse(&id.to_string()), Some(id));
         assert!(

@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_the_parent_does_not_imply_counts() {
+    fn only_permissions_not_implied_by_the_parent_count_as_lost() {
         let both = &[ACCESS, DEFAULT][..];
         let access = &both[..1];
         let none = &both[..0];

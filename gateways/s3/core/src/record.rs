@@ -292,7 +292,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_holds_only_for_its_contents() {
+    fn record_applies_only_to_matching_contents() {
         let header = |name: &str| (name == "content-encoding").then_some("gzip,aws-chunked");
         let sum = Some(Sum(Algorithm::Crc32c, "AAAA".to_owned()));
         let mut record =
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn metadata_holds_only_for_its_contents() {
+    fn metadata_is_dropped_when_contents_change() {
         let mut xattrs = user_xattrs([("iv".to_owned(), "1".to_owned())]).unwrap();
         xattrs.push(Record { of: (12, 7), ..Record::default() }.to_xattr());
         drop_outdated(&mut xattrs, (12, 7));
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_record_of_0_3_0_and_its_copies_take_usual_names_for_notes() {
+    fn only_0_3_0_records_treat_well_known_names_as_notes() {
         let older = vec![(RECORD.into(), r#"{"of":[1,2],"etag":"a"}"#.into())];
         for (record, kept) in [
             (Record::default(), 1),

@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_form_of_text_keeps_its_meaning() {
+    fn rewriting_preserves_the_text_content() {
         for (xml, expected) in [
             ("<K>x<![CDATA[&z<ü]]></K>", Some("<K>x&amp;z&lt;ü</K>")),
             ("<![CDATA[]]]]><![CDATA[><!--&#x1F95A;]]>", Some("]]>&lt;!--&amp;#x1F95A;")),

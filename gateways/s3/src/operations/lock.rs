@@ -323,7 +323,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_date_keeps_its_offset_and_its_milliseconds() {
+    fn date_conversion_keeps_offset_and_milliseconds() {
         let time = |text| time_of(&Timestamp::parse(TimestampFormat::DateTime, text).unwrap());
         assert_eq!(time("2030-01-01T02:00:00.123+02:00"), Time(1_893_456_000_123_000_000));
         assert_eq!(time("1960-01-01T00:00:00Z"), Time::ZERO);

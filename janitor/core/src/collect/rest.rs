@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn a_busy_directory_rests_in_proportion_to_its_versions() {
+    fn cooldown_is_proportional_to_the_number_of_versions() {
         let mut rests = VisitCooldowns::default();
         rests.remember(DIRECTORY, &looked());
         let mut soon = visit(ALL_TIME, ALL_VERSIONS, NOW + HOUR / 2);
@@ -119,7 +119,7 @@ mod tests {
 
     /// A resumed visit would miss a version that is dropped later.
     #[test]
-    fn no_look_goes_on_from_one_that_has_left_versions() {
+    fn visit_that_left_versions_cannot_be_resumed() {
         let mut looks = PreviousVisits::default();
         looks.remember(DIRECTORY, &visit(ALL_TIME, ALL_VERSIONS, NOW - 1));
         assert!(looks.begin(DIRECTORY, &[]).is_some());

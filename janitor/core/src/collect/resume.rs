@@ -222,7 +222,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn going_on_ends_as_reading_everything_does(
+        fn resumed_visit_matches_a_full_visit(
             keep in prop::sample::select(vec![0, 5 * HOUR, 20 * HOUR, u64::MAX]),
             versions in prop::sample::select(vec![0, 1, 3, ALL_VERSIONS]),
             steps in prop::collection::vec((0..8u8, 1..6u8, 1..5u64), 0..120),
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn a_held_file_is_read_again_without_the_others() {
+    fn postponed_file_is_reread_without_the_others() {
         let pin = Pin { instant: 2, ..Pin::default() };
         let rule = Rule { pins: vec![pin], ..rule(0, ALL_VERSIONS) };
         let held = entry(1, 3, 900 * HOUR);
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_has_become_due_is_read_until_the_policy_changes() {
+    fn only_newly_due_entries_are_read_until_the_policy_changes() {
         let dead = (1..=100).map(|name| entry(name, 1, (1000 + u64::from(name)) * HOUR)).collect();
         let mut collector = Collector { dead, ..Collector::default() };
         for (keep, hour, read, left) in [(200, 1200, 100, 100), (200, 1203, 3, 97), (199, 1203, 97, 96)] {

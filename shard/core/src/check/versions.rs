@@ -1,7 +1,7 @@
 //! Checks the version states of entries (SH-29).
 
 use eggs_machine::TableError;
-use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::limits::LEVEL_0_4_0;
 use eggs_proto::{InodeId, Time, pb};
 
 use super::Checker;
@@ -41,8 +41,8 @@ impl Checker<'_> {
     }
 
     fn state(&mut self, what: &str, state: pb::VersionState, created_at: u64) {
-        if self.meta.level < LEVEL_NEEDS {
-            self.find(29, format_args!("{what} has a version state below level {LEVEL_NEEDS}"));
+        if self.meta.level < LEVEL_0_4_0 {
+            self.find(29, format_args!("{what} has a version state below level {LEVEL_0_4_0}"));
         }
         if state.since > created_at {
             self.find(29, format_args!("{what} is a version since {}, after its birth", state.since));

@@ -5,7 +5,7 @@
 //! (GC-2, GC-4, GC-5, GC-7). Inodes on other shards need a transaction, as do directories below level 3.
 
 use eggs_machine::TableError;
-use eggs_proto::limits::{BATCH_OPS_MAX, LEVEL_DRIVES, LEVEL_NEEDS, LEVEL_PLACEHOLDERS};
+use eggs_proto::limits::{BATCH_OPS_MAX, LEVEL_0_4_0, LEVEL_0_5_0, LEVEL_PLACEHOLDERS};
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, TransactionId, pb};
 
 use crate::context::{Answer, ApplyContext, OpError, local_directory};
@@ -20,7 +20,7 @@ pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::Collect) -> Ans
     if order.pins_read_at == 0 || op.deaths.len() > BATCH_OPS_MAX {
         return Err(ShardError::Malformed.with("what is to be collected").into());
     }
-    if directory.is_anchor() && context.meta().level >= LEVEL_DRIVES && !order.knows_moved_versions {
+    if directory.is_anchor() && context.meta().level >= LEVEL_0_5_0 && !order.knows_moved_versions {
         return Err(ShardError::Malformed
             .with("this janitor would take the versions of hard links: upgrade it")
             .into());
@@ -31,7 +31,7 @@ pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::Collect) -> Ans
         match collect(context, directory, death, &order)? {
             CollectOutcome::Left => left.push(index),
             // Sessions store the reply, so all replicas must produce the same one.
-            CollectOutcome::Absent if context.meta().level >= LEVEL_NEEDS => absent.push(index),
+            CollectOutcome::Absent if context.meta().level >= LEVEL_0_4_0 => absent.push(index),
             CollectOutcome::Absent | CollectOutcome::Removed => {}
         }
     }

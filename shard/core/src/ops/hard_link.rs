@@ -6,7 +6,7 @@
 //! client that exits halfway leaves only a dead entry.
 
 use eggs_machine::Table;
-use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::limits::LEVEL_0_4_0;
 use eggs_proto::names::{ANCHORED, stub};
 use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, Time, TransactionId, pb};
 
@@ -115,7 +115,7 @@ fn new_link(
         created_at: now,
         changed_at: now,
         // The next writer needs the policies of all names, and cannot wait for the totals (JA-14).
-        counted_in: if context.meta().level >= LEVEL_NEEDS { directory.0 } else { 0 },
+        counted_in: if context.meta().level >= LEVEL_0_4_0 { directory.0 } else { 0 },
         areas: row.areas.clone(),
         ..Default::default()
     };

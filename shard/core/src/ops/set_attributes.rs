@@ -2,7 +2,7 @@
 //! attributes are kept in history ([`crate::past`]).
 
 use eggs_machine::TableError;
-use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::limits::LEVEL_0_4_0;
 use eggs_proto::properties::{NOTED, RECORD};
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, pb, xattr_alias};
 
@@ -27,7 +27,7 @@ pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: pb::SetAttributes) -
             row.mtime_set_at = context.time.0;
         }
         // Exports look only where the totals show a change.
-        if context.meta().level >= LEVEL_NEEDS && replaced != pb::PastAttributesRow::default() {
+        if context.meta().level >= LEVEL_0_4_0 && replaced != pb::PastAttributesRow::default() {
             context.note_change(inode, false)?;
         }
         keep(context, inode, replaced, row.changed_at)?;
@@ -37,7 +37,7 @@ pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: pb::SetAttributes) -
         let key = schema::file_key(inode);
         let row: Option<pb::FileRow> = schema::get(&*context.tx, &key)?;
         let mut row = row.ok_or_else(|| ShardError::NotFound.with(format_args!("inode {inode}")))?;
-        if context.meta().level >= LEVEL_NEEDS {
+        if context.meta().level >= LEVEL_0_4_0 {
             holds::check_file(context, &row)?;
             context.check_locked_metadata(&row, &op)?;
             settle_record(&mut row, &op);

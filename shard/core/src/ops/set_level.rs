@@ -2,7 +2,7 @@
 //! ([`crate::level`]).
 
 use eggs_machine::TableError;
-use eggs_proto::limits::{LEVEL_LOANS, LEVEL_NEEDS, LEVEL_PAST, LEVEL_PLACEHOLDERS};
+use eggs_proto::limits::{LEVEL_0_4_0, LEVEL_LOANS, LEVEL_PAST, LEVEL_PLACEHOLDERS};
 use eggs_proto::{InodeId, pb, policy, retention};
 
 use super::count_spans;
@@ -15,7 +15,7 @@ pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::SetLevel) -> An
     if op.level > before {
         context.change_meta().level = op.level;
     }
-    if before < LEVEL_NEEDS && op.level >= LEVEL_NEEDS {
+    if before < LEVEL_0_4_0 && op.level >= LEVEL_0_4_0 {
         let now = context.time;
         context.change_meta().expiries_since = now.0;
     }

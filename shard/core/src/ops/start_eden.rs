@@ -4,7 +4,7 @@
 //! that case the request names the file instead of a directory.
 
 use eggs_machine::Table;
-use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::limits::LEVEL_0_4_0;
 use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, pb};
 
 use crate::context::{Answer, ApplyContext, OpError};
@@ -38,7 +38,7 @@ pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: pb::StartEden, choic
         more,
         ..Default::default()
     };
-    if op.may_move && context.meta().level >= LEVEL_NEEDS {
+    if op.may_move && context.meta().level >= LEVEL_0_4_0 {
         row.areas = areas::of(&*context.tx, InodeId(op.directory))?.unwrap_or_default();
     }
     context.list_lenders(&mut row, &op.lenders)?;

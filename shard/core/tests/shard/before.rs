@@ -88,7 +88,7 @@ fn sample() -> Shard {
 }
 
 #[test]
-fn rows_below_level_2_are_those_of_0_1_0() {
+fn rows_below_level_2_match_0_1_0() {
     let shard = sample();
     let ours = shard.table.iter().filter(|(key, _)| key[0] != eggs_machine::table::RESERVED);
     let rows: Vec<String> = ours.map(|(key, value)| format!("{} {}", hex(key), hex(value))).collect();

@@ -73,7 +73,7 @@ fn look_at(shard: &Shard, name: &'static str, at: u64) -> Result<u64, ShardError
 
 /// GC-18
 #[test]
-fn a_collector_that_does_not_know_versions_takes_no_file() {
+fn collector_without_version_support_removes_no_file() {
     let mut shard = Shard::raised();
     shard.put(ROOT, "f", b"12345");
     shard.ok(unlink(ROOT, "f"));
@@ -87,7 +87,7 @@ fn a_collector_that_does_not_know_versions_takes_no_file() {
 
 /// GC-3, GC-8
 #[test]
-fn an_entry_goes_with_its_file_and_the_past_says_so() {
+fn collecting_entry_removes_file_and_records_history_gap() {
     let mut shard = Shard::raised();
     let file = shard.put(ROOT, "f", b"12345");
     shard.put(ROOT, "stays", b"");
@@ -111,7 +111,7 @@ fn an_entry_goes_with_its_file_and_the_past_says_so() {
 
 /// GC-5
 #[test]
-fn an_order_takes_only_what_was_dead_for_the_grace_when_the_snapshots_were_read() {
+fn collect_requires_grace_period_before_snapshot_read() {
     let mut shard = Shard::raised();
     shard.put(ROOT, "f", b"");
     shard.ok(unlink(ROOT, "f"));
@@ -145,7 +145,7 @@ fn an_order_takes_only_what_was_dead_for_the_grace_when_the_snapshots_were_read(
 
 /// GC-2
 #[test]
-fn an_inode_goes_with_the_last_of_its_names() {
+fn inode_is_collected_with_its_last_name() {
     let mut shard = Shard::raised();
     let file = shard.put(ROOT, "old", b"1");
     let at = shard.now;
@@ -174,7 +174,7 @@ fn an_inode_goes_with_the_last_of_its_names() {
 
 /// GC-12
 #[test]
-fn an_open_file_stays_until_each_holder_has_released_it_or_is_silent() {
+fn open_file_is_kept_until_all_holders_release_or_expire() {
     // A row does not track 40 holders individually.
     for (holders, released, must_expire) in [(2, 2, false), (2, 1, true), (40, 39, true)] {
         let mut shard = Shard::raised();
@@ -208,7 +208,7 @@ fn an_open_file_stays_until_each_holder_has_released_it_or_is_silent() {
 
 /// GC-4
 #[test]
-fn what_lives_is_locked_or_is_read_stays_whatever_the_collector_says() {
+fn living_locked_and_held_files_are_never_collected() {
     let mut shard = Shard::raised();
     for name in ["back", "held", "locked"] {
         shard.put(ROOT, name, b"1");
@@ -261,7 +261,7 @@ fn what_lives_is_locked_or_is_read_stays_whatever_the_collector_says() {
 
 /// GC-7, SH-26, SH-21
 #[test]
-fn a_removed_directory_goes_with_its_name_once_it_is_empty_and_free() {
+fn removed_directory_is_collected_once_empty_and_unlocked() {
     for level in [LEVEL_PAST, LEVEL_PLACEHOLDERS] {
         let mut shard = Shard::at_level(level);
         let directory = shard.mkdir(1, ROOT, "d");
@@ -293,7 +293,7 @@ fn a_removed_directory_goes_with_its_name_once_it_is_empty_and_free() {
 }
 
 #[test]
-fn one_request_holds_no_more_files_than_one_operation() {
+fn held_files_limit_applies_to_whole_request() {
     let mut shard = Shard::raised();
     let hold = |files| Op::HoldFiles(pb::HoldFiles { files: vec![1; files], ..Default::default() });
     let error = shard.prepare(vec![hold(BATCH_OPS_MAX), hold(1)], false).unwrap_err();
@@ -302,7 +302,7 @@ fn one_request_holds_no_more_files_than_one_operation() {
 }
 
 #[test]
-fn an_order_without_a_reason_is_none() {
+fn invalid_collect_requests_are_refused() {
     let mut shard = Shard::raised();
     let people = pb::Removal::default();
     assert_eq!(shard.refused(collected(ROOT, &people, &[])), ShardError::Malformed);
@@ -325,7 +325,7 @@ fn an_order_without_a_reason_is_none() {
 
 /// GC-3
 #[test]
-fn a_name_that_lost_old_versions_does_not_hide_the_others() {
+fn collecting_old_versions_keeps_other_names_readable() {
     let mut shard = Shard::raised();
     shard.put(ROOT, "other", b"");
     let first = shard.put(ROOT, "f", b"1");
@@ -361,7 +361,7 @@ fn a_name_that_lost_old_versions_does_not_hide_the_others() {
 }
 
 #[test]
-fn instants_of_snapshots_stay_readable_however_late_an_order_comes() {
+fn snapshot_instants_stay_readable_after_delayed_collect() {
     let mut shard = Shard::raised();
     shard.put(ROOT, "stays", b"");
     for name in ["a", "b"] {
@@ -397,7 +397,7 @@ fn instants_of_snapshots_stay_readable_however_late_an_order_comes() {
 
 /// Users may purge anything, but the rest of a snapshot stays readable.
 #[test]
-fn a_purge_leaves_instants_of_snapshots_readable_too() {
+fn purge_keeps_snapshot_instants_readable() {
     let mut shard = Shard::raised();
     let pinned = shard.now;
     shard.put(ROOT, "f", b"");
@@ -411,7 +411,7 @@ fn a_purge_leaves_instants_of_snapshots_readable_too() {
 }
 
 #[test]
-fn a_directory_does_not_remember_instants_without_end() {
+fn kept_instants_per_directory_are_bounded() {
     let mut shard = Shard::raised();
     for _ in 0..3 {
         let pinned = (shard.now..).take(PINS_MAX).collect();
@@ -428,7 +428,7 @@ fn a_directory_does_not_remember_instants_without_end() {
 
 /// JA-15
 #[test]
-fn a_directory_is_due_in_one_share() {
+fn directory_is_due_in_exactly_one_share() {
     let mut shard = Shard::raised();
     shard.put(ROOT, "f", b"1");
     shard.ok(unlink(ROOT, "f"));
@@ -443,7 +443,7 @@ fn a_directory_is_due_in_one_share() {
 
 /// SH-22
 #[test]
-fn the_first_death_calls_the_collector() {
+fn first_death_schedules_collector_visit() {
     let mut shard = Shard::raised();
     let due = |shard: &Shard, until| {
         let views = |other: ShardId| (other == shard.shard).then_some(&shard.table);
@@ -473,7 +473,7 @@ fn the_first_death_calls_the_collector() {
 }
 
 #[test]
-fn the_directories_that_are_due_can_be_listed_in_pages() {
+fn due_directories_are_paginated() {
     let mut shard = Shard::raised();
     let made: Vec<u64> = (0..5).map(|n| shard.mkdir(n + 1, ROOT, &format!("{n}"))).collect();
     for &directory in made.iter().rev() {
@@ -545,7 +545,7 @@ fn versioning_needs_its_level_and_stays_on_under_an_object_lock() {
 }
 
 #[test]
-fn a_policy_of_before_keeps_everything_until_it_is_set_again() {
+fn legacy_policy_keeps_everything_until_set_again() {
     let mut shard = Shard::default();
     let old = pb::SnapshotPolicy { keep_ns: Some(HOUR), keep_versions: None };
     let set_old = |policy| {

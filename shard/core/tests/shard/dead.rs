@@ -37,7 +37,7 @@ fn names_at(shard: &Shard, at: u64) -> Vec<String> {
 }
 
 #[test]
-fn a_file_comes_back_and_the_past_stays() {
+fn undelete_restores_file_and_preserves_history() {
     let mut shard = Shard::default();
     let file = shard.put(ROOT, "f", b"1");
     let (died, _) = shard.one(unlink(ROOT, "f"));
@@ -59,7 +59,7 @@ fn a_file_comes_back_and_the_past_stays() {
 }
 
 #[test]
-fn what_cannot_be_undeleted() {
+fn invalid_undeletes_are_refused() {
     let mut shard = Shard::default();
     shard.put(ROOT, "f", b"1");
     shard.put(ROOT, "f", b"2");
@@ -104,7 +104,7 @@ fn what_cannot_be_undeleted() {
 }
 
 #[test]
-fn a_purged_file_leaves_its_blocks_to_the_eraser_and_nothing_else() {
+fn purged_file_leaves_only_its_blocks_for_eraser() {
     let mut shard = Shard::default();
     let placed = eden(shard.ok(start(ROOT, Some(blocks_span(0, 10, crc(&[7; 10]), 1, 1)))));
     let certify = Some(pb::CertifySpan { offset: 0, proofs: Shard::proofs(&placed.blocks) });
@@ -161,7 +161,7 @@ fn a_purged_file_without_blocks_is_gone() {
 }
 
 #[test]
-fn what_lives_is_never_purged() {
+fn living_inodes_are_never_purged() {
     let mut shard = Shard::default();
     let file = shard.put(ROOT, "f", b"1");
     shard.ok(unlink(ROOT, "f"));
@@ -186,7 +186,7 @@ fn what_lives_is_never_purged() {
 }
 
 #[test]
-fn a_file_of_another_shard_comes_back_here_and_is_purged_by_the_coordinator() {
+fn remote_file_is_undeleted_locally_and_purged_by_coordinator() {
     let mut shard = Shard::default();
     let target = InodeId::new(InodeType::File, ShardId(9), 5).0;
     let directory = ROOT;
@@ -227,7 +227,7 @@ fn a_file_of_another_shard_comes_back_here_and_is_purged_by_the_coordinator() {
 }
 
 #[test]
-fn freeing_what_was_not_locked_yet_forbids_the_lock() {
+fn freeing_dead_edge_before_lock_forbids_the_lock() {
     let mut shard = Shard::default();
     shard.put(ROOT, "f", b"1");
     shard.ok(unlink(ROOT, "f"));

@@ -101,7 +101,7 @@ fn expect(invariant: &str, damage: impl FnOnce(&mut DamageFixture)) {
 }
 
 #[test]
-fn sh_1_rows_that_do_not_decode() {
+fn sh_1_reports_undecodable_rows() {
     expect("SH-1", |fixture| fixture.put(b"Q".to_vec(), vec![]));
     expect("SH-1", |fixture| fixture.put(b"D123".to_vec(), vec![]));
     for tag in [b'D', b'L', b'X', b'F', b'S', b'E', b'B', b'T', b'M'] {
@@ -121,7 +121,7 @@ fn sh_1_rows_that_do_not_decode() {
 }
 
 #[test]
-fn sh_2_edges_without_a_directory() {
+fn sh_2_reports_edges_without_a_directory() {
     expect("SH-2", |fixture| fixture.delete(schema::directory_key(fixture.directory)));
     expect("SH-2", |fixture| {
         fixture.delete(schema::living_key(fixture.directory, b"f"));
@@ -131,7 +131,7 @@ fn sh_2_edges_without_a_directory() {
 }
 
 #[test]
-fn sh_3_edges_without_a_target() {
+fn sh_3_reports_edges_without_a_target() {
     expect("SH-3", |fixture| fixture.delete(schema::file_key(fixture.file)));
     expect("SH-3", |fixture| fixture.delete(schema::file_key(fixture.blocks)));
     expect("SH-3", |fixture| {
@@ -144,7 +144,7 @@ fn sh_3_edges_without_a_target() {
 }
 
 #[test]
-fn sh_4_removed_directories_and_owners() {
+fn sh_4_reports_bad_removed_directories_and_owners() {
     expect("SH-4", |fixture| {
         let row = pb::EdgeRow { target: fixture.file.0, created_at: 1, transaction: 0, ..Default::default() };
         fixture.put(schema::living_key(fixture.removed, b"e"), row.encode_to_vec());
@@ -152,13 +152,13 @@ fn sh_4_removed_directories_and_owners() {
     let owner = |id: InodeId| move |row: &mut pb::DirectoryRow| row.owner = id.0;
     expect("SH-4", |fixture| fixture.change(schema::directory_key(InodeId::ROOT), owner(InodeId::NULL)));
     expect("SH-4", |fixture| {
-        fixture.change(schema::directory_key(fixture.directory), owner(fixture.directory))
+        fixture.change(schema::directory_key(fixture.directory), owner(fixture.directory));
     });
     expect("SH-4", |fixture| fixture.change(schema::directory_key(fixture.directory), owner(fixture.file)));
 }
 
 #[test]
-fn sh_5_intervals() {
+fn sh_5_reports_empty_and_overlapping_intervals() {
     let died = |fixture: &DamageFixture| {
         let list = pb::List { directory: fixture.directory.0, dead: true, ..Default::default() };
         fixture.shard.list(list)[0].died_at
@@ -187,9 +187,9 @@ fn sh_5_intervals() {
 }
 
 #[test]
-fn sh_6_published_or_in_writing() {
+fn sh_6_reports_inconsistent_published_or_pending_state() {
     expect("SH-6", |fixture| {
-        fixture.put(schema::file_key(fixture.eden), pb::FileRow::default().encode_to_vec())
+        fixture.put(schema::file_key(fixture.eden), pb::FileRow::default().encode_to_vec());
     });
     expect("SH-6", |fixture| {
         fixture.delete(schema::file_key(fixture.file));
@@ -200,7 +200,7 @@ fn sh_6_published_or_in_writing() {
 }
 
 #[test]
-fn sh_7_contents() {
+fn sh_7_reports_inconsistent_contents() {
     let spans = |change: fn(&mut pb::Span)| {
         move |fixture: &mut DamageFixture| fixture.change(schema::span_key(fixture.blocks, 999), change)
     };
@@ -216,10 +216,10 @@ fn sh_7_contents() {
     });
     expect("SH-7", |fixture| fixture.delete(schema::span_key(fixture.file, 2)));
     expect("SH-7", |fixture| {
-        fixture.change(schema::file_key(fixture.file), |row: &mut pb::FileRow| row.size = 4)
+        fixture.change(schema::file_key(fixture.file), |row: &mut pb::FileRow| row.size = 4);
     });
     expect("SH-7", |fixture| {
-        fixture.change(schema::file_key(fixture.file), |row: &mut pb::FileRow| row.crc = 4)
+        fixture.change(schema::file_key(fixture.file), |row: &mut pb::FileRow| row.crc = 4);
     });
     expect("SH-7", |fixture| {
         let pipe = fixture.file.of_special_file(SpecialFile::Fifo);
@@ -239,10 +239,10 @@ fn sh_7_contents() {
 }
 
 #[test]
-fn sh_8_counts_of_blocks() {
+fn sh_8_reports_wrong_block_counts() {
     expect("SH-8", |fixture| fixture.delete(fixture.first(b'B')));
     expect("SH-8", |fixture| {
-        fixture.change(fixture.first(b'B'), |row: &mut pb::BlockCountRow| row.blocks += 1)
+        fixture.change(fixture.first(b'B'), |row: &mut pb::BlockCountRow| row.blocks += 1);
     });
     expect("SH-8", |fixture| {
         let row = pb::BlockCountRow { blocks: 1 };
@@ -251,7 +251,7 @@ fn sh_8_counts_of_blocks() {
 }
 
 #[test]
-fn sh_20_attributes_of_what_is_not_there() {
+fn sh_20_reports_orphaned_and_excess_attribute_rows() {
     let row = || pb::PastAttributesRow::default().encode_to_vec();
     expect("SH-20", |fixture| fixture.put(schema::archived_xattrs_key(fixture.file, Time(1)), row()));
     expect("SH-20", |fixture| fixture.put(schema::archive_visit_key(Time(1), fixture.file, Time(1)), row()));
@@ -268,7 +268,7 @@ fn sh_20_attributes_of_what_is_not_there() {
 }
 
 #[test]
-fn sh_9_counters_and_clock() {
+fn sh_9_reports_bad_counters_and_future_timestamps() {
     let meta = |change: fn(&mut pb::ShardMetaRow)| {
         move |fixture: &mut DamageFixture| fixture.change(schema::META_KEY.to_vec(), change)
     };
@@ -289,7 +289,7 @@ fn sh_9_counters_and_clock() {
 }
 
 #[test]
-fn sh_10_locks() {
+fn sh_10_reports_locks_of_unknown_transactions() {
     expect("SH-10", |fixture| {
         let lock = |row: &mut pb::EdgeRow| row.transaction = 99;
         fixture.change(schema::living_key(fixture.directory, b"f"), lock);

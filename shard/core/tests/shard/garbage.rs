@@ -55,7 +55,7 @@ fn abandoned(shard: &mut Shard) -> u64 {
 }
 
 #[test]
-fn what_a_writer_left_is_erased_in_parts() {
+fn abandoned_file_is_erased_incrementally() {
     let mut shard = Shard::default();
     let file = abandoned(&mut shard);
     let all = shard.garbage();
@@ -108,7 +108,7 @@ fn only_proven_erasures_are_forgotten() {
 }
 
 #[test]
-fn what_was_on_disks_that_are_gone_is_forgotten() {
+fn blocks_on_gone_disks_are_forgotten_without_proof() {
     let mut shard = Shard::default();
     abandoned(&mut shard);
     shard.cluster = cluster_with(7, |info| {
@@ -141,7 +141,7 @@ fn what_was_on_disks_that_are_gone_is_forgotten() {
 }
 
 #[test]
-fn what_lives_is_never_listed_nor_forgotten() {
+fn live_blocks_are_never_listed_or_forgotten() {
     let mut shard = Shard::default();
     let file = shard.put_blocks("f", 1000);
     let writing = eden(shard.ok(start(ROOT, Some(blocks_span(0, 1000, 1, 4, 2)))));
@@ -162,7 +162,7 @@ fn what_lives_is_never_listed_nor_forgotten() {
 }
 
 #[test]
-fn garbage_comes_in_pages_of_whole_files() {
+fn garbage_pages_contain_whole_files() {
     let mut shard = Shard::default();
     let files: Vec<u64> = (0..3).map(|_| abandoned(&mut shard)).collect();
     let page = shard.garbage_page(0, 40);
@@ -196,7 +196,7 @@ fn garbage_comes_in_pages_of_whole_files() {
 }
 
 #[test]
-fn what_has_no_blocks_goes_as_well() {
+fn spans_without_blocks_are_also_removed() {
     let mut shard = Shard::default();
     let file = eden(shard.ok(start(ROOT, Some(zeros_span(0, 10)))));
     let id = file.file;

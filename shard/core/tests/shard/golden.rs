@@ -99,18 +99,18 @@ pub fn check(shard: &Shard, golden: &str) {
 }
 
 #[test]
-fn rows() {
+fn row_encoding_is_stable() {
     check(&sample(), GOLDEN);
 }
 
 #[test]
-fn rows_of_the_past() {
+fn history_row_encoding_is_stable() {
     check(&sample_of_the_past(), GOLDEN_PAST);
 }
 
 /// The row of block copies that are about to be swapped into a span.
 #[test]
-fn a_row_of_copies() {
+fn replacement_row_encoding_is_stable() {
     let row = pb::EdenRow {
         cookie: 1,
         deadline: 2,
@@ -128,7 +128,7 @@ fn a_row_of_copies() {
 }
 
 #[test]
-fn limits_on_history_and_parity() {
+fn history_and_parity_limit_encoding_is_stable() {
     let quota = pb::Quota { history_bytes: Some(1), parity_min: Some(2), ..Default::default() };
     assert_eq!(hex(&prost::Message::encode_to_vec(&quota)), "f01a01f81a02");
     let op = pb::SetQuota { quota: None, sets_all: true };
@@ -137,7 +137,7 @@ fn limits_on_history_and_parity() {
 
 /// The quota fields that the leader logs.
 #[test]
-fn choices_for_quotas() {
+fn quota_choice_encoding_is_stable() {
     let assumed = pb::Assumed { missing: 1, directory: 2, name: "a".into(), target: 4, bytes: 5 };
     let chosen = pb::ChosenOp { assumed: Some(assumed), parity_min: 2, ..Default::default() };
     let golden = "f81a02921c200901000000000000001102000000000000001a01612104000000000000002805";
@@ -146,7 +146,7 @@ fn choices_for_quotas() {
 
 /// The rows and fields that the collector writes.
 #[test]
-fn rows_of_the_collector() {
+fn collector_row_encoding_is_stable() {
     let kept = pb::KeptRow { instants: vec![1, 2] };
     assert_eq!(hex(&prost::Message::encode_to_vec(&kept)), "0a1001000000000000000200000000000000");
     let living = pb::EdgeRow { thinned: true, ..Default::default() };
@@ -156,13 +156,13 @@ fn rows_of_the_collector() {
 }
 
 #[test]
-fn the_row_of_a_placeholder() {
+fn placeholder_row_encoding_is_stable() {
     let living = pb::EdgeRow { placeholder: true, ..Default::default() };
     assert_eq!(hex(&prost::Message::encode_to_vec(&living)), "3001");
 }
 
 #[test]
-fn the_state_of_a_version() {
+fn version_state_encoding_is_stable() {
     let state = pb::VersionState {
         since: 1,
         is_marker: true,

@@ -1,7 +1,7 @@
 //! Garbage waits for backups (BK-2).
 
 use eggs_machine::Batch;
-use eggs_proto::limits::{EDEN_DEADLINE, LEVEL_NEEDS};
+use eggs_proto::limits::{EDEN_DEADLINE, LEVEL_0_4_0};
 use eggs_proto::pb::shard_reply::Result as Reply;
 use eggs_proto::pb::shard_request::Op as Read;
 use eggs_proto::pb::swap_span::Change;
@@ -120,7 +120,7 @@ const SCENARIOS: [(&str, GarbageScenario); 11] = [
 ];
 
 #[test]
-fn all_garbage_waits_until_the_horizon_has_reached_its_command() {
+fn all_garbage_waits_for_the_horizon() {
     for (way, make) in SCENARIOS {
         let (mut shard, file) = with_file(Shard::raised());
         make(&mut shard, file);
@@ -146,8 +146,8 @@ fn all_garbage_waits_until_the_horizon_has_reached_its_command() {
 
 /// SH-21.
 #[test]
-fn garbage_from_below_the_level_waits_for_a_backup_with_the_level() {
-    let (mut shard, _) = with_file(Shard::at_level(LEVEL_NEEDS - 1));
+fn garbage_from_older_level_waits_for_backup_after_upgrade() {
+    let (mut shard, _) = with_file(Shard::at_level(LEVEL_0_4_0 - 1));
     purge(&mut shard, "f");
     let all = shard.garbage();
     let to_defer = pb::GarbageBlock { block_service: 0, ..all[0].clone() };
@@ -162,7 +162,7 @@ fn garbage_from_below_the_level_waits_for_a_backup_with_the_level() {
 }
 
 #[test]
-fn objects_wait_in_rows_that_are_not_read() {
+fn deferred_objects_wait_in_rows_that_scans_skip() {
     let (mut shard, file) = with_file(Shard::raised());
     let object = copy(&mut shard, file);
     purge(&mut shard, "f");
@@ -195,7 +195,7 @@ fn objects_wait_in_rows_that_are_not_read() {
 }
 
 #[test]
-fn loans_do_not_wait_and_no_stand_in_forgets_a_block() {
+fn loans_do_not_wait_and_dummy_block_forgets_no_real_block() {
     let mut shard = Shard::raised();
     let inline = eden(shard.ok(start(ROOT, Some(inline_span(0, b"x")))));
     let borrower = eden(shard.ok(start(ROOT, Some(span()))));
@@ -213,7 +213,7 @@ fn loans_do_not_wait_and_no_stand_in_forgets_a_block() {
 }
 
 #[test]
-fn a_page_ends_after_many_rows_that_wait() {
+fn page_ends_after_many_waiting_rows() {
     let mut shard = Shard::raised();
     let mut files = Vec::new();
     for _ in 0..42 {

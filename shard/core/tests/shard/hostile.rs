@@ -689,7 +689,7 @@ proptest! {
 
     #[test]
     #[ignore = "in the full suite"]
-    fn nonsense_steps_are_answered(
+    fn invalid_steps_get_a_reply(
         raised in any::<bool>(),
         ops in prop::collection::vec(prop_oneof![steps(), client_ops(), janitor_ops()], 1..30),
         queries in prop::collection::vec(reads(), 0..6),
@@ -712,7 +712,7 @@ proptest! {
 
     /// Applies operations that no leader has prepared, with missing or made-up choices.
     #[test]
-    fn made_up_choices_are_answered(
+    fn made_up_choices_get_a_reply(
         raised in any::<bool>(),
         ops in prop::collection::vec((prop_oneof![client_ops(), janitor_ops()], times(), prop::collection::vec(0u64..9, 0..7)), 1..10),
     ) {
@@ -732,7 +732,7 @@ proptest! {
     }
 
     #[test]
-    fn noise_is_answered(raised in any::<bool>(), noise in prop::collection::vec(any::<u8>(), 0..200)) {
+    fn random_bytes_get_a_reply(raised in any::<bool>(), noise in prop::collection::vec(any::<u8>(), 0..200)) {
         let mut shard = populated_shard(raised);
         shard.apply_bytes(&noise);
         shard.verify();
@@ -740,7 +740,7 @@ proptest! {
 }
 
 #[test]
-fn the_end_of_time_is_survived() {
+fn maximum_timestamp_does_not_overflow() {
     let shard = populated_shard(true);
     let machine = eggs_shard_core::ShardMachine { shard: shard.shard };
     let op = pb::ChosenOp {
@@ -753,7 +753,7 @@ fn the_end_of_time_is_survived() {
 }
 
 #[test]
-fn more_operations_than_a_batch_holds_are_refused() {
+fn oversized_batch_is_refused() {
     let mut shard = populated_shard(true);
     let command = pb::ShardCommand {
         ops: vec![pb::ChosenOp::default(); limits::BATCH_OPS_MAX + 1],

@@ -117,7 +117,7 @@ proptest! {
 
     /// Uses the last bytes of a file, where sums overflow.
     #[test]
-    fn ranges_are_as_a_table_of_bytes(steps in prop::collection::vec((0..3usize, 0..8u64, 0..8u64, 0..3u8), 1..40)) {
+    fn range_locks_match_per_byte_model(steps in prop::collection::vec((0..3usize, 0..8u64, 0..8u64, 0..3u8), 1..40)) {
         let mut shard = Shard::raised();
         let mut bytes = BTreeMap::new();
         let leases: [u64; 3] = shard.leases();
@@ -143,7 +143,7 @@ proptest! {
 }
 
 #[test]
-fn waiters_are_called_in_order_and_dead_ones_lose_their_turn() {
+fn waiters_are_served_in_order_and_dead_ones_are_skipped() {
     let mut shard = Shard::raised();
     let [holder, first, second, third] = shard.leases();
     assert!(shard.grants(holder, Wait, WRITE));
@@ -157,7 +157,7 @@ fn waiters_are_called_in_order_and_dead_ones_lose_their_turn() {
 }
 
 #[test]
-fn new_readers_wait_behind_a_writer_but_not_for_ever() {
+fn new_readers_yield_to_waiting_writer_for_limited_time() {
     let mut shard = Shard::raised();
     let [reader, writer, late] = shard.leases();
     assert!(shard.grants(reader, Wait, READ) && !shard.grants(writer, Wait, WRITE));
@@ -167,7 +167,7 @@ fn new_readers_wait_behind_a_writer_but_not_for_ever() {
 }
 
 #[test]
-fn slots_are_the_free_bytes_and_kinds_do_not_meet() {
+fn any_byte_locks_take_free_bytes_and_kinds_are_independent() {
     let mut shard = Shard::raised();
     let slot = LockRange { last: 2, any_byte: true, ..WRITE };
     let [a, b, c, d] = shard.leases();
@@ -181,7 +181,7 @@ fn slots_are_the_free_bytes_and_kinds_do_not_meet() {
 }
 
 #[test]
-fn a_try_waits_for_the_answer_of_a_holder_that_lingers() {
+fn try_lock_waits_for_lingering_holder_to_reply() {
     let mut shard = Shard::raised();
     let (mount, [other]) = (shard.numbered(take(true)), shard.leases());
     assert!(shard.grants(mount, Try, WRITE));
@@ -198,7 +198,7 @@ fn a_try_waits_for_the_answer_of_a_holder_that_lingers() {
 }
 
 #[test]
-fn a_lease_expires_only_if_both_clocks_and_the_count_agree() {
+fn lease_expiry_requires_both_clocks_and_renewal_count() {
     let mut shard = Shard::raised();
     let mut timers = Timers::default();
     let second = Duration::from_secs;
@@ -249,7 +249,7 @@ fn keys_compare_and_set_and_end_with_their_leases() {
 }
 
 #[test]
-fn keys_come_in_pages_and_go_when_their_directory_is_purged() {
+fn keys_are_paginated_and_purged_with_their_directory() {
     let mut shard = Shard::raised();
     let directory = shard.mkdir(3, ROOT, "d");
     shard.batch((0..512).map(|n| put_key(directory, &format!("{n:03}"), None, 0)).collect());
@@ -283,7 +283,7 @@ fn keys_come_in_pages_and_go_when_their_directory_is_purged() {
 }
 
 #[test]
-fn bad_late_and_too_many_requests_change_nothing() {
+fn invalid_stale_and_excess_requests_change_nothing() {
     let mut shard = Shard::raised();
     let ([lease], key) = (shard.leases(), shard.numbered(put_key(ROOT, "k", None, 1000)));
     shard.ok(set_lock(lease, 2, Try, file(WRITE)));
@@ -318,7 +318,7 @@ fn bad_late_and_too_many_requests_change_nothing() {
 }
 
 #[test]
-fn all_of_it_waits_for_its_level() {
+fn leases_locks_and_keys_require_their_level() {
     let mut shard = Shard::at_level(LEVEL_PAST);
     let late = fenced(put_small(ROOT, "f", b"", pb::Replace::File), 1);
     for (op, is_known) in [(take(false), false), (put_key(ROOT, "k", None, 0), false), (late, true)] {

@@ -69,7 +69,7 @@ fn visit(anchor: u64) -> Op {
 }
 
 #[test]
-fn all_names_lead_to_the_version_of_the_instant() {
+fn all_names_resolve_to_same_version_at_each_instant() {
     let (mut shard, file, _) = linked(ROOT);
     let then = shard.now + 1;
     shard.now += HOUR;
@@ -87,7 +87,7 @@ fn all_names_lead_to_the_version_of_the_instant() {
 }
 
 #[test]
-fn older_programs_get_no_contents_through_a_link() {
+fn old_clients_cannot_read_contents_through_a_link() {
     let (mut shard, _, made) = linked(ROOT);
     let opened = open(&shard, "b", 0, false);
     assert!(opened.spans.is_empty() && !opened.all_spans && opened.attributes.unwrap().size == 5);
@@ -99,7 +99,7 @@ fn older_programs_get_no_contents_through_a_link() {
 }
 
 #[test]
-fn what_is_refused_changes_nothing() {
+fn refused_link_operations_change_nothing() {
     let mut shard = Shard::at_level(LEVEL_PAST);
     let file = shard.put(ROOT, "a", b"1");
     let other = shard.put(ROOT, "b", b"2");
@@ -117,7 +117,7 @@ fn what_is_refused_changes_nothing() {
 }
 
 #[test]
-fn the_anchor_goes_with_its_last_link_and_the_first_version_with_its_first_name() {
+fn anchor_is_purged_with_last_link_and_first_version_with_first_name() {
     let (mut shard, file, made) = linked(ROOT);
     let saved = link(shard.ok(save(file))).inode;
     shard.batch(vec![unlink(ROOT, "a"), unlink(ROOT, "b")]);
@@ -131,7 +131,7 @@ fn the_anchor_goes_with_its_last_link_and_the_first_version_with_its_first_name(
 }
 
 #[test]
-fn held_and_very_many_versions_are_left_to_the_collector() {
+fn held_and_excess_versions_are_left_to_the_collector() {
     let (mut shard, file, made) = linked(ROOT);
     let last = (0..200).fold(file, |version, _| link(shard.ok(save(version))).inode);
     shard.batch(vec![
@@ -150,7 +150,7 @@ fn held_and_very_many_versions_are_left_to_the_collector() {
 }
 
 #[test]
-fn of_a_name_on_another_shard_the_latest_mark_counts() {
+fn latest_mark_wins_for_name_on_another_shard() {
     let (mut shard, file, pb::HardLinkReply { link, anchor: directory, .. }) = linked(elsewhere());
     let name = || stub(InodeId(link)).into();
     let died_at = dead(&shard, directory)[0].died_at;
@@ -180,7 +180,7 @@ fn of_a_name_on_another_shard_the_latest_mark_counts() {
 }
 
 #[test]
-fn a_link_that_gets_no_name_is_purged() {
+fn link_that_never_gets_a_name_is_purged() {
     let (mut shard, file, made) = linked(elsewhere());
     shard.ok(visit(made.anchor));
     assert_eq!(names(&shard, file), 2);

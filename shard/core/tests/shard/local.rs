@@ -54,7 +54,7 @@ fn lock(transaction: u64, directory: u64, name: &'static str, target: u64) -> Op
 }
 
 #[test]
-fn directories_are_made_in_each_other_in_one_step() {
+fn nested_directories_are_created_in_one_step() {
     let mut shard = Shard::raised();
     let attributes = |mode| Some(pb::NewAttributes { mode, ..Default::default() });
     let xattrs = vec![pb::ExtendedAttribute { name: "a".into(), value: "b".into() }];
@@ -94,7 +94,7 @@ fn directories_are_made_in_each_other_in_one_step() {
 }
 
 #[test]
-fn a_removal_leaves_the_same_rows_as_the_coordinators() {
+fn local_rmdir_matches_coordinator_rmdir() {
     let mut alone = Shard::raised();
     let mut together = Shard::raised();
     for shard in [&mut alone, &mut together] {
@@ -126,7 +126,7 @@ fn a_removal_leaves_the_same_rows_as_the_coordinators() {
 }
 
 #[test]
-fn a_removal_waits_for_transactions_and_is_refused_by_what_is_there() {
+fn local_rmdir_respects_locks_and_remaining_entries() {
     let mut shard = Shard::raised();
     let d = shard.mkdir(1, ROOT, "d");
     let other = shard.mkdir(2, ROOT, "o");
@@ -172,7 +172,7 @@ fn a_removal_waits_for_transactions_and_is_refused_by_what_is_there() {
 }
 
 #[test]
-fn both_names_of_a_move_change_at_one_instant_and_know_each_other() {
+fn local_move_changes_both_names_at_one_instant() {
     let mut shard = Shard::raised();
     let d = shard.mkdir(1, ROOT, "d");
     let file = shard.put(ROOT, "f", b"1");
@@ -226,7 +226,7 @@ fn two_names_are_exchanged_at_one_instant() {
 /// `rm -r` removes a directory and its files in one write. The client retries the operations that found a
 /// lock.
 #[test]
-fn files_go_with_their_directory_unless_one_is_locked() {
+fn batch_removes_files_and_directory_unless_one_is_locked() {
     let mut shard = Shard::raised();
     let d = shard.mkdir(1, ROOT, "d");
     let f = shard.put(d, "f", b"");
@@ -258,7 +258,7 @@ fn count(shard: &mut Shard, change: impl FnOnce(&mut pb::ShardMetaRow)) {
 }
 
 #[test]
-fn new_directories_leave_a_shard_that_has_enough() {
+fn new_directories_are_placed_elsewhere_when_shard_is_heavy() {
     /// The weight that a shard may always have, however small the other shards are.
     const BASE_ALLOWANCE: u64 = 49_152;
     let mut shard = Shard::raised();

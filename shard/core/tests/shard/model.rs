@@ -227,7 +227,7 @@ proptest! {
 
     #[test]
     #[ignore = "in the full suite"]
-    fn a_shard_is_a_map_of_maps_with_a_past(raised in any::<bool>(), todo in prop::collection::vec(todo(), 1..60)) {
+    fn shard_matches_model_now_and_in_history(raised in any::<bool>(), todo in prop::collection::vec(todo(), 1..60)) {
         let mut world = World::new(raised);
         for step in todo {
             world.step(step);

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use eggs_proto::limits::{INDEXED_ENTRIES_MIN, LEVEL_NEEDS};
+use eggs_proto::limits::{INDEXED_ENTRIES_MIN, LEVEL_0_4_0};
 use eggs_proto::pb::shard_reply::Result as Reply;
 use eggs_proto::pb::shard_request::Op as Read;
 use eggs_proto::pb::write_op::Op;
@@ -70,7 +70,7 @@ fn chmod(inode: u64) -> Op {
 }
 
 #[test]
-fn the_index_has_the_names_in_which_listings_differ() {
+fn index_returns_names_that_differ_between_listings() {
     let mut shard = indexed();
     let mut random = 7u64;
     let mut instants = Vec::new();
@@ -126,7 +126,7 @@ fn a_purged_name_leaves_no_row() {
 }
 
 #[test]
-fn what_the_index_does_not_show_is_left_to_a_listing() {
+fn unindexed_changes_fall_back_to_a_listing() {
     let mut shard = indexed();
     assert_eq!(changed(&shard, shard.now - SECOND, 0), None, "the index is younger");
     let young = shard.put(ROOT, "young", b"");
@@ -162,8 +162,8 @@ fn what_the_index_does_not_show_is_left_to_a_listing() {
 }
 
 #[test]
-fn the_index_begins_with_the_level() {
-    let mut shard = fill(Shard::at_level(LEVEL_NEEDS - 1));
+fn index_starts_when_level_is_reached() {
+    let mut shard = fill(Shard::at_level(LEVEL_0_4_0 - 1));
     shard.put(ROOT, "f0", b"");
     shard.put(ROOT, "f1", b"");
     assert_eq!((index_rows(&shard), changed(&shard, shard.now, 0)), (0, None));
@@ -176,7 +176,7 @@ fn the_index_begins_with_the_level() {
 }
 
 #[test]
-fn a_check_finds_missing_and_stray_rows() {
+fn fsck_finds_missing_and_stray_index_rows() {
     let mut shard = indexed();
     let (at, _) = shard.one(put_small(ROOT, "f0", b"", pb::Replace::File));
     let changes = vec![
@@ -191,7 +191,7 @@ fn a_check_finds_missing_and_stray_rows() {
 }
 
 #[test]
-fn a_birth_that_is_dated_back_leaves_the_time_between_to_a_listing() {
+fn backdated_birth_falls_back_to_a_listing() {
     let mut shard = indexed();
     let directory = ROOT;
     let transaction = 3;
@@ -214,7 +214,7 @@ fn a_birth_that_is_dated_back_leaves_the_time_between_to_a_listing() {
 }
 
 #[test]
-fn a_listing_of_the_present_can_be_limited_to_some_names() {
+fn current_listing_can_be_limited_to_given_names() {
     let shard = indexed();
     let only = Some(pb::NamesWanted { names: names(&["f1", "f10", "f2", "none"]).into_iter().collect() });
     let listed = list_all(&shard, &pb::List { only, limit: 2, ..Default::default() });

@@ -142,7 +142,7 @@ fn is_collected(shard: &mut Shard, directory: u64, death: &pb::Entry) -> bool {
 }
 
 #[test]
-fn a_locked_file_can_be_replaced_and_goes_only_when_its_lock_has_ended() {
+fn locked_file_can_be_replaced_but_not_removed_until_lock_ends() {
     for legal_hold in [None, Some(true)] {
         let mut shard = Shard::raised();
         let [directory, other] = [(1, "d"), (2, "other")].map(|(step, name)| shard.mkdir(step, ROOT, name));
@@ -173,7 +173,7 @@ fn a_locked_file_can_be_replaced_and_goes_only_when_its_lock_has_ended() {
 }
 
 #[test]
-fn a_lock_only_rises_stays_with_its_key_and_is_broken_only_with_the_secret() {
+fn lock_cannot_be_shortened_follows_key_and_needs_secret_to_break() {
     let mut shard = Shard::raised();
     let file = shard.put(ROOT, "f", b"1");
     let until = shard.now + DAY;
@@ -202,7 +202,7 @@ fn a_lock_only_rises_stays_with_its_key_and_is_broken_only_with_the_secret() {
 }
 
 #[test]
-fn only_the_listed_entry_of_a_plain_file_is_locked() {
+fn only_listed_entry_of_plain_file_can_be_locked() {
     let mut shard = Shard::raised();
     let until = shard.now + DAY;
     let old = shard.put(ROOT, "f", b"1");

@@ -7,7 +7,7 @@ use eggs_proto::{InodeId, ServiceError, ShardError, limits, pb};
 use crate::support::*;
 
 #[test]
-fn a_small_file_is_there_at_once() {
+fn put_small_publishes_file_in_one_step() {
     let mut shard = Shard::default();
     let (time, answer) = shard.one(put_small(ROOT, "f", b"hello", pb::Replace::Refuse));
     let reply = link(answer.unwrap());
@@ -59,7 +59,7 @@ fn a_batch_may_write_one_name_twice() {
 }
 
 #[test]
-fn what_a_put_refuses() {
+fn invalid_puts_are_refused() {
     let mut shard = Shard::default();
     let file = shard.put(ROOT, "f", b"1");
     let directory = shard.mkdir(1, ROOT, "d");
@@ -135,7 +135,7 @@ fn rename_moves_and_replaces() {
 }
 
 #[test]
-fn rename_of_files_and_directories() {
+fn rename_checks_file_and_directory_types() {
     let mut shard = Shard::default();
     shard.mkdir(1, ROOT, "d1");
     shard.mkdir(2, ROOT, "d2");
@@ -171,7 +171,7 @@ fn unlink_moves_to_the_dead_map() {
 }
 
 #[test]
-fn attributes_change_what_is_given() {
+fn set_attributes_changes_only_given_fields() {
     let mut shard = Shard::default();
     let file = shard.put(ROOT, "f", b"1");
     let xattr = |name: &'static str, value: &'static str| pb::ExtendedAttribute {
@@ -251,7 +251,7 @@ fn policies_are_set_inherited_and_unset() {
 }
 
 #[test]
-fn limits_of_a_request() {
+fn request_limits_are_enforced() {
     let mut shard = Shard::default();
     let put = put_small(ROOT, "f", b"", pb::Replace::File);
     let code = |result: Result<pb::ShardCommand, pb::Error>| result.unwrap_err().code;

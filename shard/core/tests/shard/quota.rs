@@ -52,7 +52,7 @@ fn local_move(old_directory: u64, target: u64, new_directory: u64) -> Op {
 }
 
 #[test]
-fn only_what_grows_a_tree_needs_credit() {
+fn only_growth_needs_credit() {
     let (mut shard, [top, sub, out]) = limited(both_limits());
     let inside = shard.put(sub, "f", &[1; 100]);
     let outside = shard.put(out, "f", &[1; 30]);
@@ -84,7 +84,7 @@ fn only_what_grows_a_tree_needs_credit() {
 }
 
 #[test]
-fn a_revived_version_counts_by_what_it_has_more() {
+fn revived_version_is_charged_by_size_difference() {
     let (mut shard, [_, directory, _]) = limited(both_limits());
     shard.put(directory, "f", &[1; 100]);
     shard.put(directory, "f", &[1; 30]);
@@ -103,7 +103,7 @@ fn a_revived_version_counts_by_what_it_has_more() {
 }
 
 #[test]
-fn versions_in_one_batch_of_a_queue_count_by_their_growth() {
+fn queued_versions_in_one_batch_are_charged_by_growth() {
     let (mut shard, [_, sub, _]) = limited(both_limits());
     let mut command = shard.prepare(vec![put(sub, "f", 100), put(sub, "f", 130)], false).unwrap();
     for chosen in &mut command.ops {
@@ -117,7 +117,7 @@ fn versions_in_one_batch_of_a_queue_count_by_their_growth() {
 
 /// QU-5
 #[test]
-fn a_write_that_was_ahead_in_the_log_makes_nothing_free() {
+fn concurrent_write_cannot_bypass_quota_charge() {
     let (mut shard, [_, sub, out]) = limited(both_limits());
     shard.put(sub, "f", &[1; 100]);
     let (replacing, _) = charge(&mut shard, vec![put(sub, "f", 100)]);

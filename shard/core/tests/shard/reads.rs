@@ -57,7 +57,7 @@ fn listings_are_in_byte_order_and_paged() {
 }
 
 #[test]
-fn versions_of_a_name_through_time() {
+fn each_instant_shows_the_right_version_of_a_name() {
     let mut shard = Shard::default();
     let mut versions = Vec::new();
     for n in 0..5u8 {
@@ -95,7 +95,7 @@ fn listings_carry_attributes_of_local_inodes() {
 }
 
 #[test]
-fn what_listings_refuse() {
+fn invalid_listings_are_refused() {
     let mut shard = Shard::default();
     let file = shard.put(ROOT, "f", b"");
     let code = |list: pb::List| match shard.read(Read::List(list)) {
@@ -111,7 +111,7 @@ fn what_listings_refuse() {
 }
 
 #[test]
-fn a_walk_goes_on_into_shards_led_here() {
+fn walk_continues_into_shards_led_by_this_host() {
     let mut one = Shard::default();
     let mut two = Shard::new(2);
     let made = two.ok(Op::CreateDirectory(pb::CreateDirectory {
@@ -158,7 +158,7 @@ fn a_walk_goes_on_into_shards_led_here() {
 }
 
 #[test]
-fn where_a_walk_stops() {
+fn walk_reports_where_and_why_it_stopped() {
     let mut shard = Shard::default();
     let file = shard.put(ROOT, "f", b"");
     let walk = |start, components: &[&'static str]| {
@@ -179,7 +179,7 @@ fn where_a_walk_stops() {
 }
 
 #[test]
-fn a_second_walk_is_answered_as_if_it_were_alone_or_not_at_all() {
+fn second_walk_matches_standalone_walk_or_is_omitted() {
     let mut shard = Shard::default();
     shard.put(ROOT, "f", b"1");
     let directory = shard.mkdir(1, ROOT, "d");
@@ -227,7 +227,7 @@ fn a_second_walk_is_answered_as_if_it_were_alone_or_not_at_all() {
 }
 
 #[test]
-fn directories_are_listed_ahead_depth_first_and_only_whole() {
+fn list_ahead_is_depth_first_and_returns_only_complete_directories() {
     let mut shard = Shard::raised();
     let [a, b, large] = [(1, "a"), (2, "b"), (3, "large")].map(|(n, name)| shard.mkdir(n, ROOT, name));
     let below = shard.mkdir(4, a, "below");

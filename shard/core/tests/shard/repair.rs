@@ -80,7 +80,7 @@ fn blocks_are_swapped() {
 
 /// A disk is not empty while a pending file may still get blocks there.
 #[test]
-fn blocks_that_are_being_written_are_listed_with_their_service() {
+fn service_listing_includes_blocks_being_written() {
     let mut shard = Shard::default();
     let file = shard.put_blocks("f", 1000);
     let placed = eden(shard.ok(Op::PlaceReplacements(place(&shard, file, &[4]))));
@@ -166,7 +166,7 @@ fn a_span_changed_by_another_swap_is_left_alone() {
 
 /// SH-19: two swaps of one span are prepared concurrently, and both choose the same service.
 #[test]
-fn two_swaps_never_bring_blocks_together() {
+fn concurrent_swaps_never_colocate_blocks() {
     let mut shard = Shard::with(cluster(7));
     let file = shard.put_blocks("f", 1000);
     let one = eden(shard.ok(Op::PlaceReplacements(place(&shard, file, &[0]))));
@@ -179,7 +179,7 @@ fn two_swaps_never_bring_blocks_together() {
 
 /// The cluster has six disks, one of which has a damaged block.
 #[test]
-fn a_damaged_block_comes_back_to_its_disk_when_there_is_no_other() {
+fn damaged_block_is_rewritten_in_place_without_spare_disk() {
     let mut shard = Shard::with(cluster(6));
     let file = shard.put_blocks("f", 1000);
     let old = shard.blocks(file);
@@ -195,7 +195,7 @@ fn a_damaged_block_comes_back_to_its_disk_when_there_is_no_other() {
 }
 
 #[test]
-fn replacements_go_where_they_are_told() {
+fn replacements_respect_only_and_avoid_lists() {
     let mut shard = Shard::with(cluster(12));
     let file = shard.put_blocks("f", 1000);
     let unused: Vec<u64> =
@@ -210,7 +210,7 @@ fn replacements_go_where_they_are_told() {
 
 /// A block that is moved to rebalance disks must not reduce the span's tolerance to failure domain losses.
 #[test]
-fn what_is_moved_without_need_comes_no_closer_to_the_others() {
+fn optional_move_does_not_reduce_domain_spread() {
     let by_two = |info: &mut pb::BlockServiceInfo| info.failure_domain = format!("domain {}", info.id / 2);
     let mut shard = Shard::with(cluster_with(20, by_two));
     let file = shard.put_blocks("f", 1000);
@@ -242,7 +242,7 @@ fn what_is_moved_without_need_comes_no_closer_to_the_others() {
 }
 
 #[test]
-fn who_writes_is_told_of_shared_domains() {
+fn writer_is_told_when_span_is_under_spread() {
     let mut shard = Shard::default();
     let placed = eden(shard.ok(start(ROOT, Some(blocks_span(0, 1000, 1, 4, 2)))));
     assert!(!placed.under_spread);
@@ -256,7 +256,7 @@ fn who_writes_is_told_of_shared_domains() {
 }
 
 #[test]
-fn replacements_that_cannot_be() {
+fn invalid_replacements_are_refused() {
     let mut shard = Shard::default();
     let file = shard.put_blocks("f", 1000);
     let inline = shard.put(ROOT, "inline", b"x");
@@ -319,7 +319,7 @@ fn replacements_that_cannot_be() {
 }
 
 #[test]
-fn a_purged_file_takes_nothing() {
+fn swaps_into_purged_file_are_refused() {
     let mut shard = Shard::default();
     let file = shard.put_blocks("f", 1000);
     let placed = eden(shard.ok(Op::PlaceReplacements(place(&shard, file, &[0]))));
@@ -435,7 +435,7 @@ fn too_many_spans_are_not_swapped() {
 
 /// A block swap happens between placing and swapping the contents. The new contents still win.
 #[test]
-fn contents_and_blocks_are_swapped_beside_each_other() {
+fn content_swap_wins_over_concurrent_block_swaps() {
     let mut shard = Shard::with(cluster(12));
     let file = shard.put_blocks("f", 1000);
     let copies = eden(shard.ok(Op::PlaceReplacements(place(&shard, file, &[0]))));
@@ -481,7 +481,7 @@ fn scrubs_are_recorded() {
 }
 
 #[test]
-fn a_backup_finds_the_files_of_a_shard_that_gets_its_level_late() {
+fn backup_lists_files_of_shard_raised_late() {
     let mut shard = Shard::default();
     let began = shard.now;
     let file = shard.put_blocks("f", 1000);
@@ -497,7 +497,7 @@ fn a_backup_finds_the_files_of_a_shard_that_gets_its_level_late() {
 }
 
 #[test]
-fn many_are_opened_at_once() {
+fn open_many_returns_result_per_inode() {
     let mut shard = Shard::default();
     let file = shard.put_blocks("f", 1000);
     let small = shard.put(ROOT, "small", b"x");
@@ -549,7 +549,7 @@ fn files_are_found_by_their_block_service() {
 }
 
 #[test]
-fn services_that_are_gone_take_nothing() {
+fn lost_services_get_no_replacements() {
     let mut shard = Shard::default();
     let file = shard.put_blocks("f", 1000);
     let lost = shard.blocks(file)[0].block_service;
@@ -587,7 +587,7 @@ fn move_block(shard: &mut Shard, file: u64, span: &pb::Span, index: u32) -> (u64
 }
 
 #[test]
-fn a_disk_is_emptied_under_a_writer_who_notices_nothing() {
+fn drain_is_transparent_to_active_writer() {
     let mut shard = Shard::default();
     let file = eden(shard.ok(start(ROOT, Some(blocks_span(0, 1000, 5, 4, 2)))));
     let certify = Some(pb::CertifySpan { offset: 0, proofs: Shard::proofs(&file.blocks) });
@@ -632,7 +632,7 @@ fn a_block_is_moved_between_its_proof_and_its_certification() {
 }
 
 #[test]
-fn a_moved_block_that_its_writer_has_placed_anew_needs_a_proof() {
+fn moved_block_replaced_by_its_writer_needs_new_proof() {
     let mut shard = Shard::default();
     let file = eden(shard.ok(start(ROOT, Some(blocks_span(0, 1000, 5, 4, 2)))));
     let span = in_writing(&shard, file.file).remove(0);
@@ -654,7 +654,7 @@ fn a_moved_block_that_its_writer_has_placed_anew_needs_a_proof() {
 }
 
 #[test]
-fn nothing_is_moved_of_a_file_that_has_expired() {
+fn blocks_of_expired_file_are_not_moved() {
     let mut shard = Shard::default();
     let file = eden(shard.ok(start(ROOT, Some(blocks_span(0, 1000, 5, 4, 2)))));
     let span = in_writing(&shard, file.file).remove(0);

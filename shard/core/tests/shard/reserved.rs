@@ -1,6 +1,6 @@
 //! Tests for reserved block placements (SH-27).
 
-use eggs_proto::limits::{CLASS_CLOUD, EDEN_DEADLINE, LEVEL_NEEDS, RESERVED_BLOCK_BYTES_MAX};
+use eggs_proto::limits::{CLASS_CLOUD, EDEN_DEADLINE, LEVEL_0_4_0, RESERVED_BLOCK_BYTES_MAX};
 use eggs_proto::pb::shard_reply::Result as Reply;
 use eggs_proto::pb::shard_request::Op as Read;
 use eggs_proto::pb::write_op::Op;
@@ -37,7 +37,7 @@ fn linking(places: &pb::EdenReply, directory: u64, proven_crc: u32) -> pb::LinkE
 }
 
 #[test]
-fn one_write_publishes_a_file_in_reserved_places_of_any_directory() {
+fn one_write_publishes_reserved_blocks_in_any_directory() {
     let mut shard = Shard::raised();
     let places = eden(shard.ok(reserve(3)));
     for place in &places.blocks {
@@ -67,7 +67,7 @@ fn one_write_publishes_a_file_in_reserved_places_of_any_directory() {
 }
 
 #[test]
-fn reserved_places_take_only_a_proven_span_that_fits_on_disks_that_are_still_good() {
+fn reserved_blocks_need_proven_matching_span_on_writable_disks() {
     let mut shard = Shard::raised();
     let places = eden(shard.ok(reserve(3)));
     let good = linking(&places, ROOT, 5);
@@ -99,7 +99,7 @@ fn reserved_places_take_only_a_proven_span_that_fits_on_disks_that_are_still_goo
 }
 
 #[test]
-fn the_places_of_a_killed_writer_are_erased() {
+fn reserved_blocks_of_killed_writer_are_erased() {
     let mut shard = Shard::raised();
     let places = eden(shard.ok(reserve(3)));
     let op = pb::ListServiceFiles { block_service: places.blocks[0].block_service, ..Default::default() };
@@ -124,8 +124,8 @@ fn the_places_of_a_killed_writer_are_erased() {
 }
 
 #[test]
-fn places_are_reserved_only_on_disks_and_from_level_4_on() {
-    assert_eq!(Shard::at_level(LEVEL_NEEDS - 1).refused(reserve(3)), ShardError::UnsupportedVersion);
+fn reservation_requires_disks_and_level_4() {
+    assert_eq!(Shard::at_level(LEVEL_0_4_0 - 1).refused(reserve(3)), ShardError::UnsupportedVersion);
     assert_eq!(Shard::raised().refused(reserve(CLASS_CLOUD.into())), ShardError::BadSpan);
     assert_eq!(Shard::raised().refused(reserve(2)), ShardError::NoBlockServices);
 }

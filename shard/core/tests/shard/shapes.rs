@@ -127,7 +127,7 @@ proptest! {
 
     #[test]
     #[ignore = "in the full suite"]
-    fn counts_are_true_or_not_reported(
+    fn counts_are_correct_or_not_reported(
         mut domains in prop::collection::vec(0u8..4, 8),
         raised_at in 0usize..12,
         events in prop::collection::vec((0u8..12, any::<u8>()), 12..40),
@@ -191,7 +191,7 @@ proptest! {
 }
 
 #[test]
-fn an_early_certification_does_no_harm_after_the_next_span() {
+fn early_certification_after_next_span_is_harmless() {
     let mut shard = Shard::raised();
     let (pb::EdenReply { file, cookie, .. }, certify) = write(&mut shard, 1, (4, 2));
     let early = Op::CertifyEarly(pb::CertifyEarly { file, cookie, certify: certify.clone() });
@@ -205,7 +205,7 @@ fn an_early_certification_does_no_harm_after_the_next_span() {
 }
 
 #[test]
-fn files_may_change_on_both_sides_of_a_count_that_is_under_way() {
+fn files_can_change_before_and_after_recount_cursor() {
     let mut shard = Shard::at_level(LEVEL_PAST);
     let domains = [0, 0, 0, 0, 1, 1, 1, 1];
     shard.cluster = cluster_in(&domains);
@@ -234,7 +234,7 @@ fn files_may_change_on_both_sides_of_a_count_that_is_under_way() {
 }
 
 #[test]
-fn new_disks_and_older_maps_start_no_new_count() {
+fn new_disks_and_older_maps_trigger_no_recount() {
     let mut shard = Shard::raised();
     let mut files = vec![put(&mut shard, 1, (4, 2))];
     for disks in [9, 14, 8, 14] {
@@ -283,7 +283,7 @@ fn fsck_finds_wrong_counts() {
 
 /// SH-24
 #[test]
-fn directories_with_policies_are_found_without_reading_all() {
+fn directories_with_policies_are_found_without_full_scan() {
     let mut shard = Shard::at_level(LEVEL_PAST);
     let all: Vec<u64> = (1..=600).map(|n| shard.mkdir(n, ROOT, &n.to_string())).collect();
     let keep = |directory| {

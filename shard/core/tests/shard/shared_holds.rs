@@ -7,7 +7,7 @@ mod links;
 use std::time::Duration;
 
 use eggs_proto::lease::{AWAIT_RECALL_MAX, HOLD_PAUSE, READER_LEASE};
-use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::limits::LEVEL_0_4_0;
 use eggs_proto::pb::shard_reply::Result as Reply;
 use eggs_proto::pb::shard_request::Op as Read;
 use eggs_proto::pb::write_op::Op;
@@ -178,7 +178,7 @@ fn a_write_waits_until_its_recall_is_acknowledged() {
 }
 
 #[test]
-fn a_reader_that_only_renews_delays_a_directory_once_for_a_lifetime() {
+fn unresponsive_reader_delays_directory_once_for_one_lifetime() {
     let (mut leader, one, _) = Leader::new();
     let reader = leader.reader();
     leader.share(reader, &[one]);
@@ -215,7 +215,7 @@ fn the_lease_of_a_dead_reader_ends_and_leaves_no_timer() {
 }
 
 #[test]
-fn a_new_leader_holds_writes_back_until_its_readers_have_dropped_all() {
+fn new_leader_blocks_writes_until_readers_drop_all_holds() {
     let (mut leader, one, other) = Leader::new();
     let living = leader.reader();
     let dead = leader.reader();
@@ -253,7 +253,7 @@ fn a_directory_is_not_granted_until_its_write_is_known_to_be_applied() {
 }
 
 #[test]
-fn a_change_of_attributes_follows_a_move_that_is_not_applied_yet() {
+fn attribute_change_accounts_for_in_flight_move() {
     let (mut leader, one, other) = Leader::new();
     let reader = leader.reader();
     let file = leader.shard.put(one, "f", b"");
@@ -267,7 +267,7 @@ fn a_change_of_attributes_follows_a_move_that_is_not_applied_yet() {
 }
 
 #[test]
-fn a_late_copy_of_a_request_ends_no_newer_hold() {
+fn delayed_duplicate_request_does_not_end_newer_hold() {
     let (mut leader, one, _) = Leader::new();
     let reader = leader.reader();
     leader.share(reader, &[one]);
@@ -286,7 +286,7 @@ fn a_late_copy_of_a_request_ends_no_newer_hold() {
 }
 
 #[test]
-fn only_the_token_speaks_for_a_lease() {
+fn reader_lease_requires_its_token() {
     let (mut leader, one, other) = Leader::new();
     let reader = leader.reader();
     let lease = reader.lease;
@@ -336,7 +336,7 @@ fn a_user_with_grants_holds_and_recalls_only_in_its_area() {
 }
 
 #[test]
-fn a_directory_is_shared_or_held_exclusively() {
+fn shared_and_exclusive_holds_exclude_each_other() {
     let (mut leader, directory, _) = Leader::new();
     let reader = leader.reader();
     leader.share(reader, &[directory]);
@@ -378,9 +378,9 @@ fn a_thousand_readers_log_nothing_and_wake_a_writer_once() {
 }
 
 #[test]
-fn the_lease_of_a_reader_needs_level_4_and_keeps_its_bytes() {
+fn reader_lease_needs_level_4_and_has_stable_encoding() {
     let take = Op::TakeReaderLease(pb::TakeReaderLease { token: 1, holder: "h".into() });
-    assert_eq!(Shard::at_level(LEVEL_NEEDS - 1).refused(take.clone()), ShardError::UnsupportedVersion);
+    assert_eq!(Shard::at_level(LEVEL_0_4_0 - 1).refused(take.clone()), ShardError::UnsupportedVersion);
     let mut shard = Shard::raised();
     shard.ok(take);
     let rows = shard.rows();

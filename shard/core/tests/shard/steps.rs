@@ -59,7 +59,7 @@ fn foreign(kind: InodeType) -> u64 {
 }
 
 #[test]
-fn a_repeated_step_gives_its_first_answer() {
+fn repeated_step_returns_its_first_reply() {
     let mut shard = Shard::default();
     let first = shard.one(create(1, ROOT));
     let rows = shard.rows();
@@ -114,7 +114,7 @@ fn a_directory_is_made_and_discarded() {
 }
 
 #[test]
-fn a_discard_keeps_what_is_in_use() {
+fn discard_refuses_non_empty_directory() {
     let mut shard = Shard::default();
     let directory = link(shard.ok(create(1, ROOT))).inode;
     shard.put(directory, "f", b"");
@@ -123,7 +123,7 @@ fn a_discard_keeps_what_is_in_use() {
 }
 
 #[test]
-fn an_empty_directory_is_removed_and_takes_nothing_more() {
+fn removed_directory_accepts_no_new_entries() {
     let mut shard = Shard::default();
     let directory = shard.mkdir(1, ROOT, "d");
     shard.put(directory, "f", b"1");
@@ -180,7 +180,7 @@ fn an_empty_directory_is_removed_and_takes_nothing_more() {
 /// A reader of a name that a move has locked is told about the lock, and the known outcome of the move
 /// decides the result. In the end, the name dies at the instant of the move.
 #[test]
-fn a_locked_name_is_what_became_of_the_move() {
+fn locked_name_resolves_by_outcome_of_move() {
     let mut shard = Shard::default();
     let file = shard.put(ROOT, "f", b"contents");
     let (locked, _) = shard.one(lock(7, "f", file));
@@ -221,7 +221,7 @@ fn a_locked_name_is_what_became_of_the_move() {
 }
 
 #[test]
-fn no_name_dies_before_it_was_or_in_times_to_come() {
+fn death_before_creation_or_in_future_is_refused() {
     let mut shard = Shard::default();
     let file = shard.put(ROOT, "f", b"");
     let created = shard.list(pb::List { directory: ROOT, ..Default::default() })[0].created_at;
@@ -293,7 +293,7 @@ fn a_locked_edge_waits_for_its_transaction() {
 }
 
 #[test]
-fn a_file_moves_away_and_lives_on() {
+fn moved_file_is_owned_by_its_new_name() {
     let mut shard = Shard::default();
     let directory = shard.mkdir(1, ROOT, "d");
     let file = shard.put(ROOT, "f", b"1");
@@ -310,7 +310,7 @@ fn a_file_moves_away_and_lives_on() {
 }
 
 #[test]
-fn what_a_link_refuses() {
+fn invalid_link_steps_are_refused() {
     let mut shard = Shard::default();
     let file = shard.put(ROOT, "f", b"");
     let directory = shard.mkdir(1, ROOT, "d");
@@ -355,7 +355,7 @@ fn an_owner_is_set() {
 }
 
 #[test]
-fn times_of_steps_are_their_own() {
+fn each_step_gets_its_own_instant() {
     let mut shard = Shard::default();
     let results = shard.batch(vec![create(1, ROOT), create(2, ROOT), create(1, ROOT)]);
     assert_eq!(results[1].time, results[0].time + 1);
@@ -368,7 +368,7 @@ fn times_of_steps_are_their_own() {
 /// coordinator reports. In the end, the name points to that target from the instant at which the other name
 /// was reassigned.
 #[test]
-fn a_locked_name_is_what_became_of_the_exchange() {
+fn locked_name_resolves_by_outcome_of_exchange() {
     let mut shard = Shard::default();
     let directory = shard.mkdir(1, ROOT, "d");
     let file = shard.put(ROOT, "f", b"contents");
@@ -432,7 +432,7 @@ fn a_locked_name_is_what_became_of_the_exchange() {
 }
 
 #[test]
-fn an_exchange_is_settled_only_where_it_holds_the_lock_and_never_in_times_to_come() {
+fn settle_requires_lock_and_valid_instant() {
     let mut shard = Shard::default();
     let file = shard.put(ROOT, "f", b"");
     let other = shard.put(ROOT, "g", b"");
@@ -481,7 +481,7 @@ fn owners_are_set_together_or_not_at_all() {
 }
 
 #[test]
-fn directories_are_made_in_each_other_and_discarded_whole() {
+fn nested_directories_are_created_and_discarded_together() {
     let mut shard = Shard::default();
     let names = || vec!["x".into(), "y".into()];
     let create = |transaction, names: Vec<bytes::Bytes>| {
@@ -530,7 +530,7 @@ fn directories_are_made_in_each_other_and_discarded_whole() {
 }
 
 #[test]
-fn a_link_replaces_exactly_the_directory_that_it_names_from_level_3_on() {
+fn link_replaces_only_the_named_directory_from_level_3() {
     let mut shard = Shard::at_level(2);
     let old = shard.mkdir(1, ROOT, "old");
     let file = shard.put(ROOT, "file", b"");

@@ -58,7 +58,7 @@ fn ids(shard: &Shard, file: u64) -> Vec<u64> {
 }
 
 #[test]
-fn a_span_is_copied_and_leaves_the_disks_but_never_loses_its_last_blocks() {
+fn span_moves_to_bucket_but_never_loses_its_last_blocks() {
     let (mut shard, file) = with_file(Shard::raised());
     let on_disks = ids(&shard, file);
     let attributes = shard.stat(file);
@@ -81,7 +81,7 @@ fn a_span_is_copied_and_leaves_the_disks_but_never_loses_its_last_blocks() {
 }
 
 #[test]
-fn an_object_is_replaced_only_by_proven_blocks_with_its_bytes() {
+fn object_is_replaced_only_by_proven_matching_blocks() {
     let (mut shard, file) = with_file(Shard::raised());
     let (good, first) = written(&mut shard, blocks_span(0, 1000, 77, 2, 1));
     let id = copy(&mut shard, file);
@@ -105,7 +105,7 @@ fn an_object_is_replaced_only_by_proven_blocks_with_its_bytes() {
 }
 
 #[test]
-fn a_drop_names_the_copy_that_its_sender_has_checked() {
+fn drop_must_name_the_current_copy() {
     let (mut shard, file) = with_file(Shard::raised());
     let on_disks = shard.spans(file);
     let first = copy(&mut shard, file);
@@ -120,7 +120,7 @@ fn a_drop_names_the_copy_that_its_sender_has_checked() {
 }
 
 #[test]
-fn a_copy_is_a_proven_object_with_the_bytes_of_its_span() {
+fn copy_must_be_proven_object_matching_its_span() {
     let (mut shard, file) = with_file(Shard::raised());
     let ((good, _), (other, _)) =
         (written(&mut shard, object(1000, 77)), written(&mut shard, object(1000, 77)));
@@ -150,7 +150,7 @@ fn a_copy_is_a_proven_object_with_the_bytes_of_its_span() {
 }
 
 #[test]
-fn a_copy_outlives_a_repair_and_is_garbage_with_its_span() {
+fn copy_survives_repair_and_becomes_garbage_with_its_span() {
     let (mut shard, file) = with_file(Shard::raised());
     let id = copy(&mut shard, file);
     let blocks = vec![ids(&shard, file)[0]];
@@ -178,7 +178,7 @@ fn set_tiers(set: pb::Tiers, unset: pb::Tiers) -> Op {
 }
 
 #[test]
-fn words_are_set_and_unset_one_by_one() {
+fn tier_settings_are_set_and_unset_individually() {
     let mut shard = Shard::raised();
     let none = pb::Tiers::default();
     shard.mkdir(1, ROOT, "d");
@@ -200,7 +200,7 @@ fn words_are_set_and_unset_one_by_one() {
 
 /// SH-21.
 #[test]
-fn nothing_moves_below_the_level() {
+fn tiering_requires_its_level() {
     let (mut shard, file) = with_file(Shard::at_level(LEVEL_PAST));
     let (add, _) = written(&mut shard, object(1000, 77));
     let instead = pb::ExtendEden {

@@ -5,7 +5,7 @@ mod listings;
 
 use bytes::Bytes;
 use eggs_machine::Batch;
-use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::limits::LEVEL_0_4_0;
 use eggs_proto::names::other_of_key;
 use eggs_proto::pb::shard_reply::Result as Reply;
 use eggs_proto::pb::shard_request::Op as Read;
@@ -58,7 +58,7 @@ fn lock_living(shard: &mut Shard, until: u64) {
 }
 
 #[test]
-fn no_instant_shows_a_marker_and_only_a_listing_that_asks_for_it() {
+fn marker_is_listed_only_on_request_and_at_no_instant() {
     let mut shard = Shard::raised();
     let file = shard.put(ROOT, "a", b"1");
     let results = shard.batch(vec![unlink(ROOT, "a"), marker(ROOT, "a")]);
@@ -80,7 +80,7 @@ fn no_instant_shows_a_marker_and_only_a_listing_that_asks_for_it() {
 }
 
 #[test]
-fn a_marker_is_not_undeleted_and_the_past_does_not_miss_it() {
+fn marker_cannot_be_undeleted_and_purging_it_leaves_no_gap() {
     let mut shard = Shard::raised();
     shard.put(ROOT, "other", b"");
     let before = shard.now;
@@ -161,8 +161,8 @@ fn a_version_keeps_its_state_between_the_names_of_its_key() {
 }
 
 #[test]
-fn versions_wait_for_their_level() {
-    let mut shard = Shard::at_level(LEVEL_NEEDS - 1);
+fn version_operations_require_their_level() {
+    let mut shard = Shard::at_level(LEVEL_0_4_0 - 1);
     shard.put(ROOT, "a", b"1");
     shard.ok(renamed("a", beside("a")));
     let [entry] = &living(&shard)[..] else { panic!("not one entry") };
@@ -178,7 +178,7 @@ fn versions_wait_for_their_level() {
 }
 
 #[test]
-fn a_hold_keeps_others_from_the_versions_of_its_directory() {
+fn write_delegation_blocks_version_operations_of_others() {
     let mut shard = Shard::raised();
     let directory = shard.mkdir(1, ROOT, "d");
     shard.put(directory, "a", b"1");
@@ -200,7 +200,7 @@ fn overwrite(shard: &mut Shard, key: Vec<u8>, row: &impl Message) {
 }
 
 #[test]
-fn fsck_finds_states_that_cannot_be() {
+fn fsck_finds_invalid_version_states() {
     type Damage = fn(&mut pb::EdgeRow, &mut pb::DeadEdgeRow);
     let damages: [Damage; 6] = [
         |living, _| living.version = Some(pb::VersionState { is_dropped: true, ..Default::default() }),

@@ -87,7 +87,7 @@ fn one_span_takes_two_requests() {
 }
 
 #[test]
-fn a_file_of_spans_of_every_kind() {
+fn file_can_mix_inline_block_and_zero_spans() {
     let mut shard = Shard::default();
     let hello = b"hello, ";
     let world = b"world";
@@ -139,7 +139,7 @@ fn a_span_needs_the_proofs_of_its_blocks() {
 
 /// Another process needs this information to resume the file after the original writer has exited.
 #[test]
-fn a_writer_is_told_how_far_its_file_has_come() {
+fn stat_eden_reports_write_progress() {
     let mut shard = Shard::default();
     let first = eden(shard.ok(start(ROOT, Some(blocks_span(0, 1000, 0x11, 4, 2)))));
     let file = first.file;
@@ -228,7 +228,7 @@ fn blocks_are_replaced_in_mid_write() {
 
 /// Two replacements are chosen on the same state. The second must not put two blocks on one service.
 #[test]
-fn replacements_that_cross_each_other_stay_apart() {
+fn concurrent_replacements_never_share_a_service() {
     let mut shard = Shard::default();
     let file = eden(shard.ok(start(ROOT, Some(blocks_span(0, 1000, 1, 4, 2)))));
     let unused: Vec<u64> =
@@ -257,7 +257,7 @@ fn replacements_that_cross_each_other_stay_apart() {
 }
 
 #[test]
-fn expiry_goes_round_and_keeps_to_its_limit() {
+fn expiry_cycles_through_table_and_respects_limit() {
     let mut shard = Shard::default();
     for _ in 0..5 {
         shard.ok(start(ROOT, Some(inline_span(0, b"x"))));
@@ -291,7 +291,7 @@ fn there_must_be_enough_block_services() {
 }
 
 #[test]
-fn spans_that_cannot_be() {
+fn invalid_spans_are_refused() {
     let mut shard = Shard::default();
     let file = eden(shard.ok(start(ROOT, None)));
     let inline = |size, crc, bytes: &[u8]| pb::NewSpan {
@@ -348,7 +348,7 @@ fn spans_that_cannot_be() {
 }
 
 #[test]
-fn deadlines_pass_unless_pushed_out() {
+fn pending_files_expire_unless_deadline_is_extended() {
     let mut shard = Shard::default();
     let hour = limits::EDEN_DEADLINE.as_nanos() as u64;
     let kept = eden(shard.ok(start(ROOT, Some(inline_span(0, b"k")))));
@@ -388,7 +388,7 @@ impl Table for CountingTable<'_> {
 
 /// Purged files stay in the eden table while a disk that has their blocks is offline.
 #[test]
-fn a_writer_that_is_gone_is_found_among_many_purged_files_in_small_steps() {
+fn expiry_finds_dead_writer_among_purged_files_in_bounded_steps() {
     const PURGED: u64 = 5000;
     let mut shard = Shard::default();
     let mut tx = Tx::new(&shard.table, shard.hash);
@@ -417,7 +417,7 @@ fn a_writer_that_is_gone_is_found_among_many_purged_files_in_small_steps() {
 }
 
 #[test]
-fn a_writer_can_give_up() {
+fn writer_can_abandon_its_file() {
     let mut shard = Shard::default();
     let file = eden(shard.ok(start(ROOT, Some(blocks_span(0, 1000, 1, 1, 2)))));
     let abandon = Op::AbandonEden(pb::AbandonEden { file: file.file, cookie: file.cookie });
@@ -430,7 +430,7 @@ fn a_writer_can_give_up() {
 }
 
 #[test]
-fn publishing_replaces_what_has_the_name() {
+fn publishing_replaces_existing_entry() {
     let mut shard = Shard::default();
     let old = shard.put(ROOT, "f", b"old");
     let file = eden(shard.ok(start(ROOT, Some(inline_span(0, b"new")))));
@@ -451,7 +451,7 @@ fn publishing_replaces_what_has_the_name() {
 }
 
 #[test]
-fn a_batch_publishes_many() {
+fn batch_publishes_several_files() {
     let mut shard = Shard::default();
     let starts = (0..3).map(|_| start(ROOT, Some(inline_span(0, b"x")))).collect();
     let files: Vec<_> = shard.batch(starts).iter().map(|result| eden(answer(result).unwrap())).collect();
@@ -463,8 +463,8 @@ fn a_batch_publishes_many() {
 }
 
 #[test]
-fn a_span_aside_joins_its_own_file_once_in_order_and_with_its_proofs() {
-    let mut shard = Shard::at_level(limits::LEVEL_DRIVES);
+fn staged_span_joins_own_file_once_in_order_with_proofs() {
+    let mut shard = Shard::at_level(limits::LEVEL_0_5_0);
     let first = eden(shard.ok(start(ROOT, Some(blocks_span(0, 9000, 1, 4, 2)))));
     let stranger = eden(shard.ok(start(ROOT, None)));
     let of_file = pb::ExtendEden { file: first.file, cookie: first.cookie, ..Default::default() };
@@ -505,7 +505,7 @@ fn a_span_aside_joins_its_own_file_once_in_order_and_with_its_proofs() {
     assert_eq!(shard.garbage(), []);
     shard.verify();
     assert_eq!(
-        Shard::at_level(limits::LEVEL_NEEDS).refused(Op::ExtendEden(place)),
+        Shard::at_level(limits::LEVEL_0_4_0).refused(Op::ExtendEden(place)),
         ShardError::UnsupportedVersion
     );
 }

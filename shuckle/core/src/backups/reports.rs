@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use eggs_machine::{Table, TableError};
 use eggs_proto::backups::{LATE_AFTER, are_overdue};
-use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::limits::LEVEL_0_4_0;
 use eggs_proto::{Time, pb};
 use pb::registry_reply::Result as Reply;
 
@@ -62,7 +62,7 @@ impl Health {
         op: &pb::RegisterJanitor,
         now: Time,
     ) -> Result<(), TableError> {
-        let has_backups = schema::meta(view)?.is_some_and(|meta| meta.level >= LEVEL_NEEDS);
+        let has_backups = schema::meta(view)?.is_some_and(|meta| meta.level >= LEVEL_0_4_0);
         let settings = schema::backup_settings(view)?;
         let newest = op.backups.as_ref().map_or(Time::ZERO, |report| report.newest_on_disks(&settings));
         let watch = &mut self.backups;
@@ -105,7 +105,7 @@ impl Health {
         view: &dyn Table,
         map: &mut pb::ClusterMapReply,
     ) -> Result<(), TableError> {
-        if map.level < LEVEL_NEEDS {
+        if map.level < LEVEL_0_4_0 {
             return Ok(());
         }
         map.backup_settings =

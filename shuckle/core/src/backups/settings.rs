@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use eggs_machine::{Table, TableError, Tx};
 use eggs_proto::backups::{HOLD_MAX, KEEP_MAX, KEEP_MIN};
-use eggs_proto::limits::{LEVEL_DRIVES, LEVEL_NEEDS};
+use eggs_proto::limits::{LEVEL_0_4_0, LEVEL_0_5_0};
 use eggs_proto::text::duration;
 use eggs_proto::tiers::is_bucket;
 use eggs_proto::{BlockServiceId, Message, RegistryError, ServiceError, Time, flags, pb};
@@ -29,7 +29,7 @@ pub(crate) fn request(view: &dyn Table, op: &pb::ChangeBackups) -> Result<Step, 
 }
 
 fn check(view: &dyn Table, op: &pb::ChangeBackups) -> Result<(), RequestAbort> {
-    level::reached(view, LEVEL_NEEDS, "backups are")?;
+    level::reached(view, LEVEL_0_4_0, "backups are")?;
     let words = |time: Duration| duration(time.as_secs());
     let message = match &op.change {
         Some(Change::AddBucket(new))
@@ -42,7 +42,7 @@ fn check(view: &dyn Table, op: &pb::ChangeBackups) -> Result<(), RequestAbort> {
         }
         None | Some(Change::RemoveBucket(false) | Change::Ask(false)) => "no change of backups".to_owned(),
         Some(Change::NoteNewer(_) | Change::DiscardNewer(_) | Change::NoteSwept(_)) => {
-            return level::reached(view, LEVEL_DRIVES, "keeping newer backups is");
+            return level::reached(view, LEVEL_0_5_0, "keeping newer backups is");
         }
         Some(_) => return Ok(()),
     };
@@ -137,7 +137,7 @@ pub(crate) fn check_flags(view: &dyn Table, op: &pb::SetFlags) -> Result<(), Req
 pub(crate) fn end_review(tx: &mut Tx<'_>, level: u32) -> Result<(), TableError> {
     let before = schema::backup_settings(tx)?;
     let mut settings = pb::BackupSettings { unreviewed: None, newer: None, ..before.clone() };
-    if level >= LEVEL_DRIVES || before.newer.is_some() {
+    if level >= LEVEL_0_5_0 || before.newer.is_some() {
         settings.superseded_until = before.known_until().0;
     }
     if before.unreviewed.is_some() && before.unexpected_newer().is_none() && !settings.is_read_only {

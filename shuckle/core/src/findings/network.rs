@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_loopback_address_is_wrong_only_among_several_hosts() {
+    fn loopback_address_is_reported_only_with_several_hosts() {
         let store =
             |address: &str| pb::StoreInfo { alive: true, address: address.to_owned(), ..Default::default() };
         let disk = |address: &str| pb::BlockServiceInfo { address: address.to_owned(), ..Default::default() };

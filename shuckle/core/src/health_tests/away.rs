@@ -60,7 +60,7 @@ fn uncounted(problem: &str) -> pb::BlockServiceReport {
 }
 
 #[test]
-fn used_space_stays_however_a_disk_goes_away_and_whoever_leads() {
+fn used_space_survives_offline_disks_and_leader_changes() {
     let ways: [fn(&mut TestRegistry); 3] = [
         |registry| registry.second_disk(uncounted("gone")),
         |registry| registry.second_disk(uncounted("")),
@@ -97,7 +97,7 @@ fn small_changes_of_used_space_are_logged_once_a_minute() {
 }
 
 #[test]
-fn below_level_3_rows_are_as_earlier_versions_write_them() {
+fn rows_keep_the_old_format_below_level_3() {
     let mut registry = TestRegistry::with_two_disks(2);
     registry.second_disk(uncounted("gone"));
     assert_eq!((registry.used(), registry.logged), (800, 1));
@@ -106,7 +106,7 @@ fn below_level_3_rows_are_as_earlier_versions_write_them() {
 }
 
 #[test]
-fn what_is_rebuilt_is_not_counted_twice() {
+fn rebuilt_blocks_are_not_counted_twice() {
     let mut registry = TestRegistry::with_two_disks(LEVEL);
     registry.second_disk(uncounted("gone"));
     registry.ok(&set_flags(&[2], flags::DECOMMISSIONED));
@@ -120,7 +120,7 @@ fn what_is_rebuilt_is_not_counted_twice() {
 }
 
 #[test]
-fn a_lost_disk_is_named_with_its_host_and_the_beginning_of_its_repair() {
+fn lost_disk_finding_names_its_host_and_repair_start() {
     let mut registry = TestRegistry::with_two_disks(LEVEL);
     registry.second_disk(uncounted("gone"));
     let lost = |rest: &str| format!("1 disk lost: eggs1:/disks/02 (gone){rest}");

@@ -5,7 +5,7 @@ use eggs_machine::Batch;
 use eggs_proto::backups::{
     HOLD_MAX, KEEP_DEFAULT, KEEP_MAX, KEEP_MIN, LATE_AFTER, OVERDUE_AFTER, are_overdue,
 };
-use eggs_proto::limits::{CLASS_CLOUD, LEVEL_NEEDS};
+use eggs_proto::limits::{CLASS_CLOUD, LEVEL_0_4_0};
 use eggs_proto::{Date, InodeId, Message, flags};
 use pb::change_backups::Change;
 
@@ -27,7 +27,7 @@ pub(super) fn bucket_report(id: u64) -> pb::BlockServiceReport {
 pub(super) fn cluster() -> TestRegistry {
     let mut registry = TestRegistry::new(Duration::ZERO);
     registry.whole();
-    registry.apply(Command::RaiseLevel(pb::RaiseLevel { level: LEVEL_NEEDS }));
+    registry.apply(Command::RaiseLevel(pb::RaiseLevel { level: LEVEL_0_4_0 }));
     registry.apply(Command::Close(pb::Close {}));
     registry.ok(&disks("b:1", (1..=8).map(report).collect()));
     registry.ok(&disks("b:1", vec![bucket_report(BUCKET)]));
@@ -149,7 +149,7 @@ fn export_round(registry: &mut TestRegistry, export: &pb::Export) {
 
 /// RG-38.
 #[test]
-fn the_digest_changes_with_what_people_store_and_not_while_idle() {
+fn digest_changes_with_stored_settings_but_not_while_idle() {
     let mut registry = cluster();
     let export = add_export(&mut registry);
     registry.change(&add_user("gone"));
@@ -176,7 +176,7 @@ fn the_digest_changes_with_what_people_store_and_not_while_idle() {
     let known =
         read_rows(&registry.table, &pb::ReadRegistry { known_digest: idle.clone(), ..Default::default() });
     let known = known.unwrap();
-    assert_eq!((known.rows.len(), known.level, known.addresses.len()), (0, LEVEL_NEEDS, 3));
+    assert_eq!((known.rows.len(), known.level, known.addresses.len()), (0, LEVEL_0_4_0, 3));
 
     let mut last = idle;
     let kind = pb::JanitorTaskKind::JanitorTaskRestripe.into();
@@ -211,7 +211,7 @@ fn the_digest_changes_with_what_people_store_and_not_while_idle() {
 
 /// RG-38.
 #[test]
-fn a_backup_has_all_rows_in_pages_and_no_key() {
+fn backup_is_paged_and_contains_no_disk_keys() {
     let mut registry = cluster();
     registry.change(&add_user("ann"));
     registry.change(&Op::Invite(pb::Invite { number_hash: vec![1; 32].into() }));
@@ -235,7 +235,7 @@ fn a_backup_has_all_rows_in_pages_and_no_key() {
 }
 
 #[test]
-fn the_settings_are_checked_and_keep_their_bucket() {
+fn backup_settings_are_validated_and_protect_their_bucket() {
     use RegistryError::{Conflict, Malformed, NotFound, UnsupportedVersion};
     let mut old = TestRegistry::new(Duration::ZERO);
     old.refused(&backups(Change::Ask(true)), UnsupportedVersion, "until all hosts are upgraded");
@@ -284,7 +284,7 @@ fn the_settings_are_checked_and_keep_their_bucket() {
 
 /// BK-7.
 #[test]
-fn a_lock_keeps_logins_from_giving_up_backups() {
+fn snapshot_lock_stops_logins_from_discarding_backups() {
     let mut registry = cluster();
     registry.change(&add_bucket(BUCKET, KEEP_DEFAULT));
     let now = Time(registry.now);
@@ -316,7 +316,7 @@ fn a_lock_keeps_logins_from_giving_up_backups() {
 }
 
 #[test]
-fn the_janitor_is_told_once_of_new_settings() {
+fn janitor_is_notified_once_of_new_settings() {
     let mut registry = cluster();
     assert!(!registry.beat_janitor(1, START));
     for _ in 0..2 {
@@ -328,7 +328,7 @@ fn the_janitor_is_told_once_of_new_settings() {
 
 /// RG-7, RG-32, RG-37.
 #[test]
-fn reports_reach_the_map_and_change_its_version_only_with_news() {
+fn backup_reports_change_the_map_version_only_on_real_changes() {
     let mut registry = cluster();
     let before = registry.map();
     registry.ok(&disks("b:1", vec![pb::BlockServiceReport { backup_bytes: 5, device: 6, ..report(1) }]));
@@ -370,7 +370,7 @@ fn reports_reach_the_map_and_change_its_version_only_with_news() {
 }
 
 #[test]
-fn a_janitor_gets_some_minutes_after_each_start() {
+fn janitor_gets_a_grace_period_after_each_start() {
     let found = |registry: &TestRegistry| {
         let kinds = findings::of(&registry.map()).into_iter().map(|finding| finding.kind);
         kinds.filter(|kind| matches!(kind, Kind::BackupLate | Kind::BackupOverdue)).collect::<Vec<_>>()

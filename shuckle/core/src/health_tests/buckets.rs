@@ -35,7 +35,7 @@ fn a_copy_of_a_bucket_is_refused_while_the_original_is_served() {
 }
 
 #[test]
-fn no_host_can_fail_while_only_one_serves_a_bucket() {
+fn no_host_is_spare_while_only_one_serves_a_bucket() {
     let mut registry = TestRegistry::counting();
     for (host, spare) in [("a", 0), ("b", 1)] {
         registry.ok(&serves(host, "s3://b"));

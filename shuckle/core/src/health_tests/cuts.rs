@@ -25,7 +25,7 @@ impl TestRegistry {
 }
 
 #[test]
-fn a_cut_is_named_while_it_lasts() {
+fn cut_is_reported_while_it_lasts() {
     let mut registry = TestRegistry::three(STALE_AFTER);
     let words = "c does not reach b".to_owned();
     assert_eq!(registry.cuts_during(6, &[23, 99], &[]), BTreeSet::from([words.clone()]));
@@ -34,7 +34,7 @@ fn a_cut_is_named_while_it_lasts() {
 }
 
 #[test]
-fn a_new_leader_is_not_healthy_before_it_can_tell_a_cut() {
+fn new_leader_is_not_healthy_until_it_can_rule_out_a_cut() {
     let healthy_beats = |unheard: &[u64]| {
         let mut registry = TestRegistry::three(STALE_AFTER);
         registry.restart(STALE_AFTER);
@@ -56,7 +56,7 @@ fn a_new_leader_is_not_healthy_before_it_can_tell_a_cut() {
 }
 
 #[test]
-fn a_host_that_is_away_for_any_time_is_in_no_cut() {
+fn offline_host_is_never_reported_as_a_cut() {
     for beats in 1..10 {
         let mut registry = TestRegistry::three(STALE_AFTER);
         let mut cuts = registry.cuts_during(9, &[], &[]);
@@ -68,7 +68,7 @@ fn a_host_that_is_away_for_any_time_is_in_no_cut() {
 }
 
 #[test]
-fn a_host_of_disks_whose_heartbeats_are_passed_on_does_not_reach_the_leader() {
+fn forwarded_heartbeats_of_a_disk_host_are_reported_as_a_cut() {
     let mut registry = TestRegistry::three(STALE_AFTER);
     let address = "d:1".to_owned();
     let host = "d".to_owned();
@@ -85,7 +85,7 @@ fn a_host_of_disks_whose_heartbeats_are_passed_on_does_not_reach_the_leader() {
 }
 
 #[test]
-fn a_host_whose_heartbeats_are_passed_on_now_and_then_is_in_no_cut() {
+fn occasionally_forwarded_heartbeats_are_not_a_cut() {
     let mut registry = TestRegistry::three(STALE_AFTER);
     let address = "d:1".to_owned();
     let host = "d".to_owned();
@@ -94,7 +94,7 @@ fn a_host_whose_heartbeats_are_passed_on_now_and_then_is_in_no_cut() {
         if is_passed_on {
             registry.health.passed_on(&beat, Time(registry.now));
         } else {
-            registry.health.came_directly(&beat);
+            registry.health.arrived_directly(&beat);
         }
         assert!(registry.cuts_during(1, &[], &[]).is_empty());
     }

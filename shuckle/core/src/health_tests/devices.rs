@@ -56,7 +56,7 @@ fn can_lose(map: &pb::ClusterMapReply) -> String {
 }
 
 #[test]
-fn folders_on_one_device_are_lost_together() {
+fn directories_on_one_device_are_lost_together() {
     let all = |disks| {
         format!(
             "all {disks} {EVERYTHING}: losing it loses everything; add a bucket, or a --disk on another device"
@@ -89,7 +89,7 @@ fn folders_on_one_device_are_lost_together() {
 }
 
 #[test]
-fn a_backup_counts_if_it_and_the_blocks_outlive_the_device_of_the_metadata() {
+fn backup_counts_only_if_it_and_the_blocks_survive_the_metadata_device() {
     let restore = "if the metadata's device is lost, restore from the backup of 4 s ago";
     let mut real = backed_up(cluster(&[9], &[1, 2, 3, 4, 5, 6]), 1, 4);
     assert_eq!(can_lose(&real), format!("any 2 disks, but no host; {restore}"));

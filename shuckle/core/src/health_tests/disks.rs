@@ -10,7 +10,7 @@ fn bad_block(block_service: u64, block: u64) -> pb::BadBlock {
 }
 
 #[test]
-fn heartbeats_that_say_nothing_new_are_not_logged() {
+fn unchanged_heartbeats_are_not_logged() {
     let mut registry = TestRegistry::new(STALE_AFTER);
     registry.whole();
     let logged = registry.logged;
@@ -36,7 +36,7 @@ fn heartbeats_that_say_nothing_new_are_not_logged() {
 }
 
 #[test]
-fn a_disk_with_a_problem_is_lost_and_so_is_one_its_host_no_longer_has() {
+fn disk_with_a_problem_or_dropped_by_its_host_is_lost() {
     let mut registry = TestRegistry::new(Duration::ZERO);
     registry.whole();
     registry.pass(Duration::from_secs(4));
@@ -66,7 +66,7 @@ fn a_disk_with_a_problem_is_lost_and_so_is_one_its_host_no_longer_has() {
 }
 
 #[test]
-fn a_disk_that_is_being_opened_is_not_lost_and_takes_no_blocks() {
+fn opening_disk_is_not_lost_and_takes_no_blocks() {
     let mut registry = TestRegistry::new(Duration::ZERO);
     let opening = pb::BlockServiceReport { opening: true, read_only: true, ..report(1) };
     registry.ok(&disks("b:1", vec![opening, report(2)]));
@@ -79,7 +79,7 @@ fn a_disk_that_is_being_opened_is_not_lost_and_takes_no_blocks() {
 }
 
 #[test]
-fn a_disk_that_is_being_opened_keeps_its_space_in_sums() {
+fn opening_disk_still_counts_in_space_totals() {
     let mut registry = TestRegistry::new(Duration::ZERO);
     registry.ok(&disks("b:1", vec![report(1)]));
     let before = registry.summary().total;
@@ -105,7 +105,7 @@ fn flags_are_set_and_seen_in_the_map() {
 }
 
 #[test]
-fn a_disk_with_anothers_id_is_refused_and_disturbs_nothing() {
+fn disk_with_a_duplicate_id_is_refused_without_side_effects() {
     let mut registry = TestRegistry::new(Duration::ZERO);
     registry.whole();
     let other = pb::BlockServiceReport { key: vec![7; 32].into(), problem: "x".into(), ..report(1) };
@@ -146,7 +146,7 @@ fn blamed(registry: &mut TestRegistry, op: &Op) -> (Vec<u64>, String) {
 }
 
 #[test]
-fn a_copy_of_a_disk_is_refused_while_the_disk_is_heard_of() {
+fn copy_of_a_disk_is_refused_while_the_original_reports() {
     let mut registry = TestRegistry::new(Duration::ZERO);
     registry.ok(&disks_of(1, "a:1", vec![report(1), report(2)]));
     let copy = pb::BlockServiceReport { path: "/copy".into(), ..report(1) };
@@ -176,7 +176,7 @@ fn a_copy_of_a_disk_is_refused_while_the_disk_is_heard_of() {
 }
 
 #[test]
-fn a_disk_moves_to_another_host_while_the_former_says_that_it_is_lost() {
+fn disk_can_move_while_its_old_host_reports_it_lost() {
     let mut registry = TestRegistry::new(Duration::ZERO);
     let lost = || pb::BlockServiceReport { problem: "it is gone".into(), ..report(1) };
     registry.ok(&disks_of(1, "a:1", vec![report(1)]));
@@ -187,7 +187,7 @@ fn a_disk_moves_to_another_host_while_the_former_says_that_it_is_lost() {
 }
 
 #[test]
-fn a_registry_that_has_just_started_takes_its_rows_word_for_where_a_disk_is() {
+fn restarted_registry_trusts_stored_disk_addresses() {
     let mut registry = TestRegistry::new(Duration::ZERO);
     registry.ok(&disks_of(1, "a:1", vec![report(1)]));
     registry.restart(STALE_AFTER);
@@ -201,7 +201,7 @@ fn a_registry_that_has_just_started_takes_its_rows_word_for_where_a_disk_is() {
 }
 
 #[test]
-fn reports_of_bad_blocks_are_counted_once_each_and_bounded() {
+fn bad_block_reports_are_deduplicated_and_bounded() {
     let mut registry = TestRegistry::new(Duration::ZERO);
     registry.whole();
     let reports = Op::ReportBlocks(pb::ReportBlocks { blocks: vec![bad_block(1, 5), bad_block(1, 5)] });

@@ -376,7 +376,7 @@ fn assert_found(mut map: Map, &(kind, state, text, plant): &Fault) {
 }
 
 #[test]
-fn every_planted_fault_is_found() {
+fn every_injected_fault_is_found() {
     let map = healthy();
     assert_eq!(findings::of(&map), []);
     for fault in FAULTS {
@@ -386,7 +386,7 @@ fn every_planted_fault_is_found() {
 }
 
 #[test]
-fn a_lost_disk_hides_only_what_is_not_known_yet() {
+fn lost_disk_hides_only_findings_about_unknown_state() {
     let mut map = healthy();
     map.block_services[7].flags = LOST;
     for fault in FAULTS.iter().filter(|fault| !matches!(fault.0, Kind::NewLeader | Kind::SpreadUnknown)) {
@@ -395,7 +395,7 @@ fn a_lost_disk_hides_only_what_is_not_known_yet() {
 }
 
 #[test]
-fn a_failing_export_hides_nothing() {
+fn failing_export_hides_no_other_finding() {
     let mut map = healthy();
     add_export(&mut map, "refused");
     for fault in FAULTS.iter().filter(|fault| fault.0 != Kind::ExportBehind) {
@@ -404,7 +404,7 @@ fn a_failing_export_hides_nothing() {
 }
 
 #[test]
-fn backups_that_keep_up_are_no_finding() {
+fn current_backups_raise_no_finding() {
     let mut map = healthy();
     backup_bucket(&mut map, 11, Some(12), "");
     let line = |map: &Map| crate::backups::BackupSummary::of(map).unwrap().line();
@@ -433,7 +433,7 @@ fn status_keeps_its_released_kinds() {
 }
 
 #[test]
-fn the_advice_for_a_missing_disk_fits_its_case() {
+fn advice_for_a_missing_disk_depends_on_the_cause() {
     let advice = |flags, address: &str| {
         let mut map = healthy();
         map.block_services[0].flags = flags;
@@ -458,7 +458,7 @@ fn the_advice_for_a_missing_disk_fits_its_case() {
 }
 
 #[test]
-fn a_cluster_without_disks_is_told_to_restart_up_only_if_it_is_local() {
+fn diskless_cluster_is_advised_to_restart_up_only_if_local() {
     for (address, is_up) in [("127.0.0.1:1", true), ("b:1", false)] {
         let mut map = healthy();
         map.stores.iter_mut().for_each(|store| store.address = address.into());
@@ -508,7 +508,7 @@ fn shards_that_are_being_checked_raise_no_alarm() {
 }
 
 #[test]
-fn an_even_or_small_load_is_no_finding() {
+fn even_or_small_load_raises_no_finding() {
     let mut map = healthy();
     (map.groups[7].requests_per_second, map.groups[7].weight) = (999, 400_000);
     (map.block_services[0].blocks, map.block_services[0].blocks_max) = (900, 1000);

@@ -1,6 +1,6 @@
 //! Tests samples, events and the audit log (RG-33, RG-34).
 
-use eggs_proto::limits::{LEVEL_HISTORY, LEVEL_NEEDS, NOTHING_AT_RISK};
+use eggs_proto::limits::{LEVEL_0_4_0, LEVEL_HISTORY, NOTHING_AT_RISK};
 use eggs_proto::{Message, flags};
 
 use super::*;
@@ -104,7 +104,7 @@ fn written(sample: &pb::Sample) -> u64 {
 }
 
 #[test]
-fn restarts_and_silence_make_no_spikes() {
+fn restarts_and_missed_heartbeats_cause_no_traffic_spikes() {
     let mut watched = RecordedCluster::new();
     watched.rate = 100;
     watched.run(30);
@@ -125,7 +125,7 @@ fn restarts_and_silence_make_no_spikes() {
 }
 
 #[test]
-fn the_month_survives_the_leader_and_has_gaps() {
+fn monthly_samples_survive_a_leader_change_and_keep_gaps() {
     let mut watched = RecordedCluster::new();
     (watched.rate, watched.disks.traffic) =
         (100, Some(pb::Traffic { block_latencies: vec![1], ..Default::default() }));
@@ -141,7 +141,7 @@ fn the_month_survives_the_leader_and_has_gaps() {
 }
 
 #[test]
-fn the_rows_of_a_month_are_kept() {
+fn sample_rows_are_kept_for_one_month() {
     let mut table = RecordedCluster::new().registry.table;
     for hour in (0..800).chain([5000]) {
         let sample = Some(pb::Sample { start: hour * HOUR * SECOND, covered_us: 1, ..Default::default() });
@@ -163,7 +163,7 @@ fn an_idle_cluster_logs_a_sample_every_quarter_of_an_hour() {
 }
 
 #[test]
-fn a_host_that_is_down_is_one_problem_under_all_leaders() {
+fn down_host_stays_one_problem_across_leader_changes() {
     let mut watched = RecordedCluster::new();
     watched.hosts = vec!["a", "c"];
     watched.run(12);
@@ -185,7 +185,7 @@ fn a_host_that_is_down_is_one_problem_under_all_leaders() {
 }
 
 #[test]
-fn a_lost_disk_is_followed_to_its_repair() {
+fn events_track_a_lost_disk_until_it_is_repaired() {
     let mut watched = RecordedCluster::new();
     watched.lose_disk(true);
     watched.run(6);
@@ -211,7 +211,7 @@ fn a_lost_disk_is_followed_to_its_repair() {
 #[test]
 fn an_export_is_a_problem_only_while_it_fails() {
     use pb::change_export::Change;
-    let mut watched = RecordedCluster::at_level(LEVEL_NEEDS);
+    let mut watched = RecordedCluster::at_level(LEVEL_0_4_0);
     let mut change = |change| {
         let op = Op::ChangeExport(pb::ChangeExport { change: Some(change) });
         let Reply::Exports(mut reply) = watched.registry.request(&op) else { panic!("{op:?}") };
@@ -242,7 +242,7 @@ fn an_export_is_a_problem_only_while_it_fails() {
 
 #[test]
 #[ignore = "in the full suite"]
-fn a_disk_that_comes_and_goes_makes_few_events() {
+fn flapping_disk_causes_few_events() {
     let mut watched = RecordedCluster::new();
     for _ in 0..20 {
         for is_lost in [true, false] {

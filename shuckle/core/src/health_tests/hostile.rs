@@ -153,7 +153,7 @@ proptest! {
     /// RG-3, RG-4, RG-6 and RG-9 hold for any requests at any time.
     #[test]
     #[ignore = "in the full suite"]
-    fn whatever_comes_in_the_registry_stays_sound(
+    fn arbitrary_requests_preserve_registry_invariants(
         requests in prop::collection::vec((hostile(), 0u64..20 * SECOND), 0..40)
     ) {
         let mut registry = TestRegistry::new(STALE_AFTER);
@@ -184,7 +184,7 @@ proptest! {
 
     /// RG-9: the state machine tolerates bytes that are not a valid command.
     #[test]
-    fn no_bytes_stop_the_machine(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+    fn arbitrary_bytes_do_not_stop_the_state_machine(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
         use eggs_machine::{Machine, Tx};
         let table = MemoryTable::default();
         let mut tx = Tx::new(&table, eggs_machine::hash::StateHash::default());

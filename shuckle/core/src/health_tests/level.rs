@@ -5,7 +5,7 @@ use super::*;
 
 /// RG-21.
 #[test]
-fn the_level_rises_when_no_store_can_go_back_to_an_older_version() {
+fn level_rises_only_when_no_store_can_downgrade() {
     let mut registry = TestRegistry::three(STALE_AFTER);
     registry.level = LEVEL;
     registry.beat_three(&["a", "b", "c"]);
@@ -39,7 +39,7 @@ fn the_level_rises_when_no_store_can_go_back_to_an_older_version() {
 
 /// RG-21.
 #[test]
-fn a_store_that_is_away_holds_the_level_back_while_it_has_replicas() {
+fn offline_store_with_replicas_holds_back_the_level() {
     let mut registry = TestRegistry::three(STALE_AFTER);
     // A store of a host that was removed.
     registry.ok(&Beat::new(14, StoreShard, "d").op());
@@ -53,7 +53,7 @@ fn a_store_that_is_away_holds_the_level_back_while_it_has_replicas() {
 }
 
 #[test]
-fn a_cluster_is_not_closed_while_a_block_service_would_answer_everybody() {
+fn cluster_cannot_close_while_a_block_service_lacks_access_control() {
     let close = Op::Close(pb::Close {});
     let mut registry = TestRegistry::new(STALE_AFTER);
     apply(&mut registry.table, 2, Command::RaiseLevel(pb::RaiseLevel { level: LEVEL }));

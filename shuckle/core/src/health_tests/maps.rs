@@ -62,7 +62,7 @@ impl TestRegistry {
 }
 
 #[test]
-fn two_thousand_clients_of_a_busy_cluster_share_few_builds_and_get_no_map() {
+fn two_thousand_clients_share_few_map_builds_and_get_unchanged_replies() {
     const CLIENTS: usize = 2000;
     const SECONDS: usize = 20;
     let mut registry = TestRegistry::settled();
@@ -100,7 +100,7 @@ fn two_thousand_clients_of_a_busy_cluster_share_few_builds_and_get_no_map() {
 }
 
 #[test]
-fn clients_of_earlier_versions_share_a_build_until_the_next_heartbeat() {
+fn older_clients_share_a_map_build_until_the_next_heartbeat() {
     let mut registry = TestRegistry::settled();
     for n in 2..5 {
         registry.busy(n);
@@ -115,7 +115,7 @@ fn clients_of_earlier_versions_share_a_build_until_the_next_heartbeat() {
 }
 
 #[test]
-fn daemons_get_new_figures_and_no_map_while_only_time_passes() {
+fn daemons_get_a_new_map_only_when_figures_change() {
     let mut registry = TestRegistry::settled();
     let watch = pb::ClusterMap {
         known_version: registry.ask(pb::ClusterMap::default()).version,
@@ -133,7 +133,7 @@ fn daemons_get_new_figures_and_no_map_while_only_time_passes() {
 }
 
 #[test]
-fn routes_change_with_all_that_a_client_goes_by() {
+fn routes_version_changes_with_everything_clients_use() {
     let changes: [fn(&mut TestRegistry); 5] = [
         |registry| registry.ok(&set_flags(&[1], flags::NO_READ)),
         |registry| registry.ok(&disks("b:2", vec![report(1)])),

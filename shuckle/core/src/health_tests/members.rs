@@ -7,7 +7,7 @@ fn replicas(group: u32, wanted: &[u64]) -> pb::SetReplicas {
 }
 
 #[test]
-fn what_would_leave_too_few_replicas_needs_force() {
+fn leaving_too_few_replicas_requires_force() {
     use RegistryError::{Busy, Malformed, TooFewReplicas, UnknownMember};
     let mut registry = TestRegistry::three(Duration::ZERO);
     registry.ok(&Beat::new(14, StoreShard, "d").op());

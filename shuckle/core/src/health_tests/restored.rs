@@ -2,7 +2,7 @@
 
 use eggs_machine::group;
 use eggs_proto::backups::{KEEP_DEFAULT, awaits_review};
-use eggs_proto::limits::{LEVEL_NEEDS, LEVEL_TIERS};
+use eggs_proto::limits::{LEVEL_0_4_0, LEVEL_TIERS};
 use eggs_proto::pass::Pass;
 use eggs_proto::{ClusterId, flags};
 
@@ -142,7 +142,7 @@ fn a_restored_disk_gets_its_key_from_its_first_working_report() {
 
 /// BK-4, RG-39.
 #[test]
-fn no_number_is_given_twice_and_no_old_pass_is_good() {
+fn restore_reuses_no_numbers_and_invalidates_old_passes() {
     let mut old = old_cluster();
     let (backup, _) = old.backup();
     let cut = old.now;
@@ -186,7 +186,7 @@ fn below_level_four_no_number_is_skipped() {
 }
 
 #[test]
-fn work_that_may_be_after_the_cut_is_done_again() {
+fn work_that_may_postdate_the_cut_is_redone() {
     use pb::change_handover::Change;
     let mut old = old_cluster();
     old.change(&put_pin("before", old.now));
@@ -233,7 +233,7 @@ fn replicas_are_raised_once_there_are_enough_hosts() {
     beat_host(&mut new, "p", 200);
     new.ok(&raise(3));
     new.refused(&raise(1), RegistryError::Conflict, "cannot be lowered");
-    assert_eq!((new.map().replicas, new.map().level), (3, LEVEL_NEEDS));
+    assert_eq!((new.map().replicas, new.map().level), (3, LEVEL_0_4_0));
     assert_eq!(
         hello(&new.table).unwrap().unwrap().replicas,
         1,

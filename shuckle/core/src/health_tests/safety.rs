@@ -127,7 +127,7 @@ fn missing_disks_and_replicas_count() {
 }
 
 #[test]
-fn nothing_is_promised_on_missing_or_old_counts() {
+fn tolerance_is_unknown_with_missing_or_stale_counts() {
     let mut registry = TestRegistry::counting();
     let safe = || Some(counts(&[2, 2, 2], &[]));
     let is_unknown =
@@ -153,7 +153,7 @@ fn nothing_is_promised_on_missing_or_old_counts() {
 }
 
 #[test]
-fn the_round_of_an_upgrade_is_awaited_also_with_older_daemons() {
+fn post_upgrade_spread_round_is_awaited_even_with_older_daemons() {
     let is_healthy = |state: &str, round_owed| {
         let kind = pb::JanitorTaskKind::JanitorTaskSpread.into();
         let tasks = vec![pb::JanitorTask { kind, state: state.to_owned(), round_owed, ..Default::default() }];
@@ -168,7 +168,7 @@ fn the_round_of_an_upgrade_is_awaited_also_with_older_daemons() {
 }
 
 #[test]
-fn shapes_that_no_span_has_are_refused() {
+fn impossible_shapes_are_refused() {
     let mut registry = TestRegistry::counting();
     for in_domains in [&[1][..], &[2, 3], &[u32::MAX, u32::MAX]] {
         let mut beat = Beat::new(11, StoreShard, "a").led(&[0], 1, &[11, 12, 13]);
@@ -178,7 +178,7 @@ fn shapes_that_no_span_has_are_refused() {
 }
 
 #[test]
-fn a_new_leader_listens_until_it_has_heard_of_its_own_election() {
+fn new_leader_listens_until_its_own_election_is_reported() {
     let mut registry = TestRegistry::new(Duration::ZERO);
     registry.whole();
     registry.restart(Duration::ZERO);

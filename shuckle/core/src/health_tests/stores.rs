@@ -5,7 +5,7 @@ use super::*;
 use crate::summary::State;
 
 #[test]
-fn a_store_that_starts_again_at_its_address_is_taken_at_once() {
+fn store_restarted_at_the_same_address_is_accepted_immediately() {
     let mut registry = TestRegistry::three(Duration::ZERO);
     let beat = || Beat::new(12, StoreShard, "b");
     registry.ok(&beat().boot(100).op());
@@ -18,7 +18,7 @@ fn a_store_that_starts_again_at_its_address_is_taken_at_once() {
 
 /// The map shows the new address immediately, since a live store cannot be reached at its old one.
 #[test]
-fn who_has_moved_is_there_before_it_is_logged() {
+fn new_address_is_in_the_map_before_it_is_logged() {
     let mut registry = TestRegistry::three(Duration::ZERO);
     registry.restart(Duration::ZERO);
     let moved = |registry: &mut TestRegistry, op: &Op| {
@@ -76,7 +76,7 @@ fn a_host_has_one_live_store_of_a_kind() {
 }
 
 #[test]
-fn of_two_leaders_the_later_term_wins() {
+fn leader_with_the_later_term_wins() {
     let mut registry = TestRegistry::three(Duration::ZERO);
     let all: Vec<u32> = (0..256).collect();
     let members = [11, 12, 13];
@@ -138,7 +138,7 @@ fn memberships_are_logged_when_they_change() {
 }
 
 #[test]
-fn a_registry_that_starts_again_is_patient() {
+fn restarted_registry_waits_for_heartbeats() {
     let mut registry = TestRegistry::three(Duration::ZERO);
     registry.restart(STALE_AFTER);
     let texts = registry.texts();

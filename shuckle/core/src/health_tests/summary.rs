@@ -7,7 +7,7 @@ use super::*;
 use crate::summary::State;
 
 #[test]
-fn a_whole_cluster_is_healthy_and_its_map_says_where_everything_is() {
+fn complete_cluster_is_healthy_and_fully_mapped() {
     let mut registry = TestRegistry::new(Duration::ZERO);
     let empty = registry.summary();
     assert_eq!(empty.state, State::Unavailable);
@@ -41,7 +41,7 @@ fn a_whole_cluster_is_healthy_and_its_map_says_where_everything_is() {
 }
 
 #[test]
-fn what_is_not_heard_of_is_stale() {
+fn stores_and_disks_without_heartbeats_become_stale() {
     let mut registry = TestRegistry::new(Duration::ZERO);
     registry.whole();
     registry.pass(STALE_AFTER - Duration::from_nanos(100));
@@ -62,7 +62,7 @@ fn what_is_not_heard_of_is_stale() {
 }
 
 #[test]
-fn transactions_that_take_long_are_told() {
+fn slow_transactions_are_reported() {
     let mut registry = TestRegistry::new(STALE_AFTER);
     registry.whole();
     let slow = |transaction, started_at: Time, step: &str| pb::TransactionInfo {
@@ -106,7 +106,7 @@ fn transactions_that_take_long_are_told() {
 }
 
 #[test]
-fn a_quorum_that_is_lost_is_said_with_the_hosts_that_are_missing() {
+fn lost_quorum_is_reported_with_the_missing_hosts() {
     let mut registry = TestRegistry::three(Duration::ZERO);
     assert_eq!(registry.texts(), Vec::<String>::new());
     registry.pass(STALE_AFTER);
@@ -123,7 +123,7 @@ fn a_quorum_that_is_lost_is_said_with_the_hosts_that_are_missing() {
 }
 
 #[test]
-fn groups_that_wait_for_hosts_say_for_how_many() {
+fn groups_waiting_for_hosts_report_how_many() {
     let mut registry = TestRegistry::with_replicas(Duration::ZERO, 3);
     registry.ok(&Beat::new(11, StoreShard, "a").op());
     registry.ok(&Beat::new(21, StoreCrossdir, "a").op());
@@ -136,7 +136,7 @@ fn groups_that_wait_for_hosts_say_for_how_many() {
 }
 
 #[test]
-fn time_that_is_ahead_of_all_clocks_is_said_once() {
+fn cluster_time_ahead_of_all_clocks_is_reported_once() {
     let mut registry = TestRegistry::three(Duration::ZERO);
     let mut say = |lead| {
         for (id, kind) in [(12, StoreShard), (22, StoreCrossdir)] {
@@ -152,7 +152,7 @@ fn time_that_is_ahead_of_all_clocks_is_said_once() {
 }
 
 #[test]
-fn clocks_problems_and_drains_are_said() {
+fn clock_offsets_store_problems_and_drains_are_reported() {
     let mut registry = TestRegistry::three(Duration::ZERO);
     let mut beat = Beat::new(12, StoreShard, "b");
     beat.0.problem = "the disk is slow".into();
@@ -184,7 +184,7 @@ fn clocks_problems_and_drains_are_said() {
 }
 
 #[test]
-fn nearly_full_disks_are_said() {
+fn nearly_full_disks_are_reported() {
     let mut registry = TestRegistry::new(Duration::ZERO);
     registry.whole();
     let full = (1..=8).map(|id| pb::BlockServiceReport { available_bytes: 70, ..report(id) }).collect();

@@ -1,7 +1,7 @@
 //! Tests the stored target, the record of damage, and the evidence about disks (RG-44 to RG-46).
 
 use eggs_proto::flags::{DECOMMISSIONED, NO_WRITE, WRITTEN_OFF};
-use eggs_proto::limits::{LEVEL_DRIVES, LEVEL_TARGETS};
+use eggs_proto::limits::{LEVEL_0_5_0, LEVEL_0_6_0};
 use eggs_rules::hardware::{DiskPool, Hardware};
 
 use super::*;
@@ -70,7 +70,7 @@ impl TestRegistry {
 #[test]
 fn only_a_new_cluster_takes_more_parity_with_more_drives() {
     for (boot, blocks, target) in [(1, 0, 2), (2, 0, 1), (1, 4, 1)] {
-        let mut registry = TestRegistry::with_drives(LEVEL_TARGETS, 3);
+        let mut registry = TestRegistry::with_drives(LEVEL_0_6_0, 3);
         let mut drives = empty_drives(4);
         drives[0].blocks = blocks;
         registry.ok(&disks_of(boot, "b:1", drives));
@@ -82,8 +82,8 @@ fn only_a_new_cluster_takes_more_parity_with_more_drives() {
 }
 
 #[test]
-fn a_disk_that_was_written_off_keeps_the_target_and_is_used_again() {
-    let mut registry = TestRegistry::with_drives(LEVEL_TARGETS, 2);
+fn written_off_disk_keeps_the_target_and_is_reused_on_return() {
+    let mut registry = TestRegistry::with_drives(LEVEL_0_6_0, 2);
     registry.ok(&flags_of(&[1], DECOMMISSIONED, 0, true));
     assert_eq!(registry.first_disk().flags, 0, "it has returned before the janitor's request");
     registry.ok(&disks_of(1, "b:1", vec![lost(1), drive(2)]));
@@ -106,7 +106,7 @@ fn a_disk_that_was_written_off_keeps_the_target_and_is_used_again() {
 
 #[test]
 fn commands_that_would_stop_all_writes_are_rejected() {
-    let mut registry = TestRegistry::with_drives(LEVEL_TARGETS, 2);
+    let mut registry = TestRegistry::with_drives(LEVEL_0_6_0, 2);
     for set in [DECOMMISSIONED, NO_WRITE] {
         registry.refused(&flags_of(&[1, 2], set, 0, false), RegistryError::Conflict, "stop all writes");
     }
@@ -124,8 +124,8 @@ fn commands_that_would_stop_all_writes_are_rejected() {
 }
 
 #[test]
-fn damage_outlasts_a_restart_and_too_much_of_it_starts_a_scrub() {
-    let mut registry = TestRegistry::with_drives(LEVEL_TARGETS, 2);
+fn damage_record_survives_restart_and_overflow_starts_a_scrub() {
+    let mut registry = TestRegistry::with_drives(LEVEL_0_6_0, 2);
     let report = Op::ReportBlocks(pb::ReportBlocks { blocks: vec![bad(1, 1)] });
     registry.ok(&report);
     let logged = registry.logged;
@@ -150,8 +150,8 @@ fn damage_outlasts_a_restart_and_too_much_of_it_starts_a_scrub() {
 }
 
 #[test]
-fn an_older_copy_of_a_disk_is_unverified_until_its_own_scrub_has_checked_it() {
-    let mut registry = TestRegistry::with_drives(LEVEL_TARGETS, 1);
+fn older_copy_of_a_disk_is_unverified_until_scrubbed() {
+    let mut registry = TestRegistry::with_drives(LEVEL_0_6_0, 1);
     let beat = |registry: &mut TestRegistry, opening, at_opening, value| {
         let counter = Some(pb::DiskCounter { opening, at_opening, value });
         registry.ok(&disks_of(1, "b:1", vec![pb::BlockServiceReport { counter, ..drive(1) }]));
@@ -175,12 +175,12 @@ fn an_older_copy_of_a_disk_is_unverified_until_its_own_scrub_has_checked_it() {
 }
 
 #[test]
-fn disks_that_an_earlier_release_has_closed_degrade_the_cluster_until_an_admin_decides() {
+fn disks_closed_by_an_older_release_degrade_until_an_admin_decides() {
     for (set, clear, target) in [(0, DECOMMISSIONED, 1), (DECOMMISSIONED, 0, 0)] {
-        let mut registry = TestRegistry::with_drives(LEVEL_DRIVES, 3);
+        let mut registry = TestRegistry::with_drives(LEVEL_0_5_0, 3);
         registry.ok(&flags_of(&[1, 2], DECOMMISSIONED, 0, false));
         assert_eq!(registry.finding_of(Kind::DiskNeeded), None);
-        registry.raise_to(LEVEL_TARGETS);
+        registry.raise_to(LEVEL_0_6_0);
         let finding = registry.finding_of(Kind::DiskNeeded).unwrap();
         assert_eq!(finding.state, State::Degraded);
         assert!(finding.text.contains("eggsctl disk drain --undo 0x0000000000000001 0x"), "{}", finding.text);

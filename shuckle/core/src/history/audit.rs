@@ -9,7 +9,7 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use eggs_machine::{ByRef, Table, TableError, Tx};
-use eggs_proto::limits::{HISTORY_PAGE_MAX, LEVEL_DRIVES, LEVEL_HISTORY, LEVEL_NEEDS, MOUNT_TEXT_BYTES_MAX};
+use eggs_proto::limits::{HISTORY_PAGE_MAX, LEVEL_0_4_0, LEVEL_0_5_0, LEVEL_HISTORY, MOUNT_TEXT_BYTES_MAX};
 use eggs_proto::names::mount_text;
 use eggs_proto::{BlockServiceId, RegistryError, ServiceError, Time, address, flags, pb};
 use pb::registry_command::Command;
@@ -103,9 +103,9 @@ fn ring_of(entry: &pb::AuditEntry) -> (&'static Ring, u32) {
     if !entry.is_by_grant {
         (&ENTRIES, LEVEL_HISTORY)
     } else if !entry.reported && entry.operation.ends_with("_share_link") {
-        (&OF_LINKS, LEVEL_DRIVES)
+        (&OF_LINKS, LEVEL_0_5_0)
     } else {
-        (&OF_GRANTS, LEVEL_NEEDS)
+        (&OF_GRANTS, LEVEL_0_4_0)
     }
 }
 
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn users_with_grants_push_out_only_their_own_entries() {
+    fn users_with_grants_evict_only_their_own_entries() {
         let table = MemoryTable::default();
         let mut tx: Tx<'_> = Tx::new(&table, StateHash::default());
         let last = OF_GRANTS.rows_max + 5;
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_purge_takes_few_entries_and_hides_no_other() {
+    fn long_purge_is_merged_and_hides_no_other_entry() {
         let table = MemoryTable::default();
         let mut tx: Tx<'_> = Tx::new(&table, StateHash::default());
         let mut purge = |user: &str, path: &str, time| {

@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_busiest_clients_of_an_hour_are_kept_among_many() {
+    fn busiest_clients_of_the_hour_survive_pruning() {
         let mut busiest = Busiest::default();
         let start = Time(1);
         let report =

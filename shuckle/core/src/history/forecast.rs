@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn steady_growth_gives_the_day_also_through_gaps() {
+    fn steady_growth_is_forecast_despite_gaps() {
         assert_eq!(days_left(0..744, |hour| hour), Some(Some(41)));
         assert_eq!(days_left(0..25, |hour| hour), Some(Some(41)));
         assert_eq!(days_left((0..744).filter(|hour| hour % 24 < 8), |hour| hour), Some(Some(41)));
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn room_that_no_stripe_can_use_does_not_count() {
+    fn space_that_no_stripe_can_use_is_ignored() {
         let disk = |id: u64| pb::BlockServiceInfo {
             id,
             storage_class: eggs_proto::limits::CLASS_FLASH.into(),
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn there_is_no_day_without_a_trend() {
+    fn no_full_date_is_forecast_without_a_trend() {
         assert_eq!(days_left(0..0, |hour| hour), None);
         assert_eq!(days_left(0..24, |hour| hour), None, "less than a day");
         assert_eq!(days_left([0, 100].into_iter(), |hour| hour), None, "two points");

@@ -224,7 +224,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_receiver_is_in_the_packet() {
+    fn receiver_is_parsed_from_ipv4_destination() {
         let network = &[1, 2, 3, 4].map(|host| Ipv4Addr::new(10, 78, 0, host));
         let packet = |version: u8, to: [u8; 4]| {
             let mut packet = vec![0; HEADER_BYTES + 20];

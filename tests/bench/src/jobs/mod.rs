@@ -208,7 +208,7 @@ mod tests {
     use crate::bounds;
 
     #[test]
-    fn the_mean_is_of_one_round() {
+    fn geometric_mean_is_computed_per_round() {
         let means = geometric_means(&[vec![1.0, 0.5], vec![4.0, 2.0]]);
         assert_eq!(means.iter().map(|mean| (mean * 1e6).round()).collect::<Vec<_>>(), [2e6, 1e6]);
     }

@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_order_has_every_file_once_and_work_for_every_process() {
+    fn order_lists_each_file_once_with_enough_lines_for_all_processes() {
         for files in [8, 1001, 5000] {
             let order = order(files, &mut ChaCha8Rng::seed_from_u64(1));
             let names = order.split_whitespace().collect::<Vec<_>>();

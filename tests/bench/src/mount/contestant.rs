@@ -34,7 +34,7 @@ pub struct Contestant {
     pub root: String,
     files: Box<dyn Files>,
     /// This filesystem's role as a baseline, if the mount is compared with it.
-    pub rival: Option<RatioBaseline>,
+    pub baseline: Option<RatioBaseline>,
     /// The mount, if any. It is remounted before cold phases, because its process caches files.
     pub mounted: Option<Mounted>,
     samples: BTreeMap<(&'static str, u32), Vec<Sample>>,
@@ -53,7 +53,7 @@ impl Contestant {
     pub fn new(suffix: &str, root: String, files: impl Files + 'static) -> Contestant {
         let suffix = suffix.to_owned();
         let files = Box::new(files);
-        Contestant { suffix, root, files, rival: None, mounted: None, samples: BTreeMap::new() }
+        Contestant { suffix, root, files, baseline: None, mounted: None, samples: BTreeMap::new() }
     }
 
     /// Returns the samples of a phase, one per round.
@@ -62,7 +62,7 @@ impl Contestant {
     }
 
     fn is_on_this_host(&self) -> bool {
-        self.rival != Some(RatioBaseline::Library)
+        self.baseline != Some(RatioBaseline::Library)
     }
 
     /// Runs all phases of a turn in the new directory `name`. No phase takes much longer than `time`.

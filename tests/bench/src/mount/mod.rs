@@ -72,7 +72,7 @@ impl Beside {
 
     fn place(&self, scratch: &Path, contents: &Contents) -> Result<Contestant> {
         let mut place = local(&self.suffix(), self.mounted_directory(scratch)?, contents)?;
-        place.rival = Some(RatioBaseline::Beside);
+        place.baseline = Some(RatioBaseline::Beside);
         Ok(place)
     }
 }
@@ -97,7 +97,7 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     fsync.mounted = Some(mount_cluster(setup, &cluster, (&for_mount, "fsync"), &deferring)?);
     let files = Library::new(client.clone(), Handle::current(), contents.random.clone());
     let mut library = Contestant::new("_library", for_library, files);
-    library.rival = Some(RatioBaseline::Library);
+    library.baseline = Some(RatioBaseline::Library);
     std::fs::create_dir(&ext4)?;
     let mut places = vec![mount, fsync, library, local("_ext4", &ext4, &contents)?];
     for beside in &setup.beside {
@@ -177,15 +177,15 @@ fn rows(report: &mut Report, places: &[Contestant], phase: &Phase, threads: u32)
         }
     }
     let mount = places[0].samples(phase.row, threads);
-    let rivals = places.iter().filter(|place| place.rival == Some(phase.rival));
-    let ratios = rivals.map(|rival| {
-        let rounds = mount.iter().zip(rival.samples(phase.row, threads));
-        rounds.map(|(mount, rival)| mount.value / rival.value).collect::<Vec<f64>>()
+    let baselines = places.iter().filter(|place| place.baseline == Some(phase.baseline));
+    let ratios = baselines.map(|baseline| {
+        let rounds = mount.iter().zip(baseline.samples(phase.row, threads));
+        rounds.map(|(mount, baseline)| mount.value / baseline.value).collect::<Vec<f64>>()
     });
     // If there are several baselines, use the fastest.
     if let Some(ratios) = ratios.min_by(|one, other| median(one).total_cmp(&median(other))) {
         let samples: Vec<Sample> = ratios.into_iter().map(Sample::from).collect();
-        report.row(format!("{}_ratio", phase.row), threads, phase.rival.unit(), &samples);
+        report.row(format!("{}_ratio", phase.row), threads, phase.baseline.unit(), &samples);
     }
 }
 
@@ -194,7 +194,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_beside_the_mount_are_not_those_of_other_rows() {
+    fn beside_option_rejects_invalid_and_reserved_names() {
         let beside = Beside::parse("juicefs=/mnt/a=b").unwrap();
         assert_eq!((&beside.name[..], &beside.directory), ("juicefs", &PathBuf::from("/mnt/a=b")));
         for wrong in ["/mnt", "=/mnt", "Juice=/mnt", "a_b=/mnt", "ratio=/mnt"] {

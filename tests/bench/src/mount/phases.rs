@@ -84,7 +84,7 @@ pub struct Phase {
     pub is_cold: bool,
     /// Whether the client library can do it, too.
     pub is_in_library: bool,
-    pub rival: RatioBaseline,
+    pub baseline: RatioBaseline,
     /// Builds an operation from the turn's directory, the thread number, and the operation's index within the
     /// thread.
     pub operation: fn(&str, u32, u32) -> Operation,
@@ -126,7 +126,7 @@ const fn names(operations: u32) -> [Phase; 9] {
         after: None,
         is_cold: false,
         is_in_library: true,
-        rival: RatioBaseline::Beside,
+        baseline: RatioBaseline::Beside,
         operation: |at, thread, n| Create(format!("{at}/own-{thread}/file-{n}")),
     };
     [
@@ -198,14 +198,14 @@ const CONTENTS: [Phase; 5] = {
         after: None,
         is_cold: false,
         is_in_library: false,
-        rival: RatioBaseline::Beside,
+        baseline: RatioBaseline::Beside,
         operation: |at, _, _| Operation::Unpack(at.to_owned()),
     };
     let write = Phase {
         row: "write_1gib",
         unit: MEGABYTE,
         is_in_library: true,
-        rival: RatioBaseline::Library,
+        baseline: RatioBaseline::Library,
         operation: |at, _, _| Operation::WriteLarge(format!("{at}/large")),
         ..untar
     };
@@ -224,7 +224,7 @@ const CONTENTS: [Phase; 5] = {
         Phase {
             row: "reread_1gib",
             is_in_library: false,
-            rival: RatioBaseline::Beside,
+            baseline: RatioBaseline::Beside,
             operation: read,
             ..write
         },

@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_phase_finds_what_those_before_it_have_left() {
+    fn phases_succeed_when_run_in_order() {
         let folder = tempfile::tempdir().unwrap();
         let at = folder.path().join("turn").to_str().unwrap().to_owned();
         let contents =

@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wrong_byte_fails_a_read() {
+    fn read_detects_a_corrupted_byte() {
         let root = tempfile::tempdir().unwrap();
         let files = Files { directory: "d", count: 3, bytes: MIB + 5 };
         files.write(root.path(), 2).unwrap();

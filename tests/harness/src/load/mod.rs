@@ -33,9 +33,9 @@ use worker::Worker;
 use crate::until_upgraded;
 
 /// A timeout long enough for an election, a restart and a busy machine.
-const PATIENT: Duration = Duration::from_secs(60);
+const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 /// A timeout shorter than a fault lasts.
-const IMPATIENT: Duration = Duration::from_millis(1500);
+const SHORT_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Configuration of the workload.
 #[derive(Debug, Clone)]
@@ -53,7 +53,7 @@ pub struct LoadOptions {
 #[derive(Debug)]
 pub struct Load {
     stop: Arc<AtomicBool>,
-    workers: Vec<JoinHandle<Done>>,
+    workers: Vec<JoinHandle<WorkerResult>>,
     acknowledged: Arc<AtomicU64>,
     /// Clients hold a read lock during each operation, so the write lock pauses them.
     gate: Arc<RwLock<()>>,
@@ -62,7 +62,7 @@ pub struct Load {
 
 /// The final result of one client.
 #[derive(Debug)]
-struct Done {
+struct WorkerResult {
     timeline: Timeline,
     violations: Vec<String>,
     patient: bool,
@@ -91,7 +91,7 @@ impl Load {
     /// If the cluster is not serving yet.
     pub fn start(runtime: &Runtime, options: &LoadOptions) -> Load {
         let wanted = options.clone();
-        on(runtime, async move { until_upgraded(&connect(&wanted, PATIENT).await).await });
+        on(runtime, async move { until_upgraded(&connect(&wanted, LONG_TIMEOUT).await).await });
         Load::start_while_upgraded(runtime, options)
     }
 
@@ -105,10 +105,11 @@ impl Load {
         let gate = Arc::new(RwLock::new(()));
         let wanted = options.clone();
         let workers = on(runtime, async move {
-            let setup = connect(&wanted, PATIENT).await;
+            let setup = connect(&wanted, LONG_TIMEOUT).await;
             let mut clients = Vec::new();
             for number in 0..wanted.clients {
-                clients.push(connect(&wanted, if patient(number) { PATIENT } else { IMPATIENT }).await);
+                clients
+                    .push(connect(&wanted, if patient(number) { LONG_TIMEOUT } else { SHORT_TIMEOUT }).await);
             }
             setup.mkdir_all(&wanted.root).await.expect("the load's directory");
             spread(&setup, &wanted.root).await;
@@ -246,7 +247,7 @@ async fn connect(options: &LoadOptions, timeout: Duration) -> Client {
     };
     // Wait for the cluster with the long timeout first, so that connecting with a short timeout does not
     // fail.
-    drop(connect(PATIENT.max(timeout)).await);
+    drop(connect(LONG_TIMEOUT.max(timeout)).await);
     connect(timeout).await
 }
 

@@ -35,7 +35,7 @@ pub(super) struct Change {
 
 /// The entry that was found at a name.
 #[derive(Debug, Clone)]
-pub(super) struct Seen {
+pub(super) struct ObservedEntry {
     pub inode: InodeId,
     pub directory: bool,
     /// The size, which listings do not report.
@@ -46,7 +46,7 @@ pub(super) struct Seen {
 
 /// A call whose outcome is unknown.
 #[derive(Debug)]
-struct Doubt {
+struct InDoubtCall {
     change: Change,
     /// For each name, whether it has been seen in its state after the call.
     seen_after: Vec<bool>,
@@ -55,7 +55,7 @@ struct Doubt {
 #[derive(Debug, Default)]
 pub(super) struct Model {
     known: BTreeMap<Key, Node>,
-    doubts: Vec<Doubt>,
+    doubts: Vec<InDoubtCall>,
 }
 
 /// Returns file contents that encode `number`, and so are unique to it.
@@ -67,7 +67,7 @@ pub(super) fn contents(number: u64) -> Bytes {
 }
 
 impl Node {
-    fn is(&self, seen: &Seen) -> bool {
+    fn is(&self, seen: &ObservedEntry) -> bool {
         let same = |inode: &Option<InodeId>| inode.is_none_or(|inode| inode == seen.inode);
         match self {
             Node::Directory { inode } => seen.directory && same(inode),
@@ -83,7 +83,7 @@ impl Node {
 }
 
 /// Returns whether the observed entry matches the expected one.
-fn fits(expected: Option<&Node>, seen: Option<&Seen>) -> bool {
+fn fits(expected: Option<&Node>, seen: Option<&ObservedEntry>) -> bool {
     match (expected, seen) {
         (None, None) => true,
         (Some(node), Some(seen)) => node.is(seen),
@@ -91,7 +91,7 @@ fn fits(expected: Option<&Node>, seen: Option<&Seen>) -> bool {
     }
 }
 
-fn shown(seen: Option<&Seen>) -> String {
+fn shown(seen: Option<&ObservedEntry>) -> String {
     let Some(seen) = seen else { return "nothing".to_owned() };
     let kind = if seen.directory { "directory" } else { "file" };
     let number =
@@ -122,7 +122,7 @@ impl Model {
             self.known.remove(key);
         }
         let seen_after = vec![false; change.keys.len()];
-        self.doubts.push(Doubt { change, seen_after });
+        self.doubts.push(InDoubtCall { change, seen_after });
     }
 
     /// A name of some call whose outcome is unknown.
@@ -133,7 +133,7 @@ impl Model {
     }
 
     /// Checks that the entry found at a name is allowed by the model.
-    pub fn check(&mut self, key: &Key, seen: Option<&Seen>) -> Result<(), String> {
+    pub fn check(&mut self, key: &Key, seen: Option<&ObservedEntry>) -> Result<(), String> {
         for doubt in &mut self.doubts {
             let place = doubt.change.keys.iter().position(|(name, ..)| name == key);
             if let Some(place) = place {
@@ -148,7 +148,11 @@ impl Model {
     }
 
     /// Checks that a complete listing of a directory is allowed by the model.
-    pub fn check_listing(&mut self, directory: usize, found: &BTreeMap<String, Seen>) -> Result<(), String> {
+    pub fn check_listing(
+        &mut self,
+        directory: usize,
+        found: &BTreeMap<String, ObservedEntry>,
+    ) -> Result<(), String> {
         let known = self.known.keys().filter(|(at, _)| *at == directory).map(|(_, name)| name);
         let doubtful = self.doubts.iter().flat_map(|doubt| &doubt.change.keys).map(|(key, ..)| key);
         let doubtful = doubtful.filter(|(at, _)| *at == directory).map(|(_, name)| name);
@@ -174,7 +178,7 @@ impl Model {
 
     /// Runs the final check once the workload has stopped: every known entry exists, and each call in doubt
     /// took effect completely or not at all.
-    pub fn settle(&mut self, found: &BTreeMap<Key, Seen>) -> Vec<String> {
+    pub fn settle(&mut self, found: &BTreeMap<Key, ObservedEntry>) -> Vec<String> {
         let mut names: Vec<Key> = self.known.keys().chain(found.keys()).cloned().collect();
         names.sort_unstable();
         names.dedup();
@@ -199,7 +203,7 @@ impl Model {
 /// Checks a listing as of a past instant.
 pub(super) fn check_past(
     expected: &BTreeMap<String, Node>,
-    found: &BTreeMap<String, Seen>,
+    found: &BTreeMap<String, ObservedEntry>,
 ) -> Result<(), String> {
     let names = expected.keys().chain(found.keys());
     match names.into_iter().find(|name| !fits(expected.get(*name), found.get(*name))) {
@@ -212,8 +216,8 @@ pub(super) fn check_past(
     }
 }
 
-impl Doubt {
-    fn check(&mut self, place: usize, seen: Option<&Seen>) -> Result<(), String> {
+impl InDoubtCall {
+    fn check(&mut self, place: usize, seen: Option<&ObservedEntry>) -> Result<(), String> {
         let (key, before, after) = &self.change.keys[place];
         let is_before = fits(before.as_ref(), seen);
         let is_after = fits(after.as_ref(), seen);
@@ -241,10 +245,10 @@ mod tests {
         Some(Node::File { number, inode: Some(InodeId(number)) })
     }
 
-    fn seen(number: u64) -> Seen {
+    fn seen(number: u64) -> ObservedEntry {
         let contents = contents(number);
         let size = Some(contents.len() as u64);
-        Seen { inode: InodeId(number), directory: false, size, contents: Some(contents) }
+        ObservedEntry { inode: InodeId(number), directory: false, size, contents: Some(contents) }
     }
 
     fn change(keys: &[(&str, Option<Node>, Option<Node>)]) -> Change {
@@ -253,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn an_acknowledged_write_is_there_and_nothing_older() {
+    fn model_rejects_lost_writes_and_stale_reads() {
         let mut model = Model::default();
         model.acknowledge(change(&[("a", None, file(1))]));
         model.acknowledge(change(&[("a", file(1), file(2))]));
@@ -261,9 +265,9 @@ mod tests {
         assert!(model.check(&key("a"), Some(&seen(1))).is_err(), "a stale read");
         assert!(model.check(&key("a"), None).is_err(), "a lost write");
         assert!(model.check(&key("b"), Some(&seen(2))).is_err(), "what nobody wrote");
-        let torn = Seen { contents: Some(contents(1)), ..seen(2) };
+        let torn = ObservedEntry { contents: Some(contents(1)), ..seen(2) };
         assert!(model.check(&key("a"), Some(&torn)).is_err(), "other contents");
-        let listed = |names: &[(&str, u64)]| -> BTreeMap<String, Seen> {
+        let listed = |names: &[(&str, u64)]| -> BTreeMap<String, ObservedEntry> {
             names.iter().map(|(name, number)| ((*name).to_owned(), seen(*number))).collect()
         };
         model.check_listing(0, &listed(&[("a", 2)])).unwrap();
@@ -275,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_in_doubt_happens_once_or_never_and_as_a_whole() {
+    fn in_doubt_call_applies_atomically_at_most_once() {
         let renamed = || change(&[("a", file(1), None), ("b", file(2), file(1))]);
         let mut model = Model::default();
         model.doubt(renamed());
@@ -285,7 +289,7 @@ mod tests {
         assert!(model.check(&key("b"), Some(&seen(3))).is_err());
         model.check(&key("b"), Some(&seen(1))).unwrap();
         assert!(model.check(&key("b"), Some(&seen(2))).is_err(), "what has happened stays so");
-        let found = |names: &[(&str, u64)]| -> BTreeMap<Key, Seen> {
+        let found = |names: &[(&str, u64)]| -> BTreeMap<Key, ObservedEntry> {
             names.iter().map(|(name, number)| (key(name), seen(*number))).collect()
         };
         let settled = |names: &[(&str, u64)]| {
@@ -303,12 +307,12 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_told_apart() {
+    fn contents_are_unique_and_history_changes_are_detected() {
         let all: std::collections::BTreeSet<Bytes> = (0..1000).map(contents).collect();
         assert_eq!(all.len(), 1000);
         assert!(all.iter().all(|bytes| bytes.len() < 4096), "small files");
         let past: BTreeMap<String, Node> = [("a".to_owned(), file(1).unwrap())].into();
-        let now: BTreeMap<String, Seen> = [("a".to_owned(), seen(1))].into();
+        let now: BTreeMap<String, ObservedEntry> = [("a".to_owned(), seen(1))].into();
         check_past(&past, &now).unwrap();
         assert!(check_past(&past, &BTreeMap::new()).is_err());
         assert!(check_past(&BTreeMap::new(), &now).is_err());

@@ -11,8 +11,8 @@ use rand_chacha::ChaCha8Rng;
 use tokio::sync::RwLock;
 
 use super::gaps::Timeline;
-use super::model::{Change, Key, Model, Node, Seen, check_past, contents};
-use super::{Done, patient, spread};
+use super::model::{Change, Key, Model, Node, ObservedEntry, check_past, contents};
+use super::{WorkerResult, patient, spread};
 use crate::rng;
 
 /// Number of directories per client. The first two are on one shard, and the last is most likely on another.
@@ -96,7 +96,7 @@ impl Worker {
         stop: Arc<AtomicBool>,
         acknowledged: Arc<AtomicU64>,
         gate: Arc<RwLock<()>>,
-    ) -> Done {
+    ) -> WorkerResult {
         while !stop.load(Ordering::Relaxed) && self.violations.len() < VIOLATIONS_MAX {
             let _busy = gate.read().await;
             let step = self.choose();
@@ -113,7 +113,7 @@ impl Worker {
             }
         }
         self.settle().await;
-        Done { timeline: self.timeline, violations: self.violations, patient: patient(self.number) }
+        WorkerResult { timeline: self.timeline, violations: self.violations, patient: patient(self.number) }
     }
 
     fn wrong(&mut self, why: &str) {
@@ -190,7 +190,7 @@ impl Worker {
     }
 
     /// Picks the client for a read: usually the worker's own, sometimes its neighbour's.
-    fn eyes(&mut self) -> Client {
+    fn pick_reader(&mut self) -> Client {
         if self.rng.random_bool(0.3) { self.other.clone() } else { self.own.clone() }
     }
 
@@ -233,17 +233,17 @@ impl Worker {
                 })
             }
             Step::Stat(key) => {
-                let client = self.eyes();
+                let client = self.pick_reader();
                 let seen = found(client.stat(self.path(&key)).await)?;
-                self.check(&key, seen.as_ref().map(Seen::of).as_ref())
+                self.check(&key, seen.as_ref().map(ObservedEntry::of).as_ref())
             }
             Step::Read(key) => {
-                let client = self.eyes();
+                let client = self.pick_reader();
                 let seen = read(&client, &self.path(&key)).await?;
                 self.check(&key, seen.as_ref())
             }
             Step::List(directory) => {
-                let client = self.eyes();
+                let client = self.pick_reader();
                 let found = list(&client, &format!("{}/{directory}", self.home), Time(0)).await?;
                 let known = self.model.certain(directory);
                 self.model.check_listing(directory, &found).map_err(Failure::Wrong)?;
@@ -265,7 +265,7 @@ impl Worker {
             return Ok(());
         }
         let (directory, at, known) = self.past[self.rng.random_range(0..self.past.len())].clone();
-        let client = self.eyes();
+        let client = self.pick_reader();
         let found = list(&client, &format!("{}/{directory}", self.home), at).await?;
         check_past(&known, &found).map_err(|wrong| Failure::Wrong(format!("{directory} at {at:?}: {wrong}")))
     }
@@ -306,7 +306,7 @@ impl Worker {
         }
     }
 
-    fn check(&mut self, key: &Key, seen: Option<&Seen>) -> Result<(), Failure> {
+    fn check(&mut self, key: &Key, seen: Option<&ObservedEntry>) -> Result<(), Failure> {
         self.model.check(key, seen).map_err(Failure::Wrong)
     }
 
@@ -358,11 +358,11 @@ impl Step {
     }
 }
 
-impl Seen {
-    fn of(metadata: &Metadata) -> Seen {
+impl ObservedEntry {
+    fn of(metadata: &Metadata) -> ObservedEntry {
         let directory = metadata.is_directory();
         let size = (!directory).then_some(metadata.size);
-        Seen { inode: metadata.inode, directory, size, contents: None }
+        ObservedEntry { inode: metadata.inode, directory, size, contents: None }
     }
 }
 
@@ -386,9 +386,9 @@ fn found<T>(result: Result<T, ClientError>) -> Result<Option<T>, Failure> {
 }
 
 /// Reads an entry's attributes and contents.
-async fn read(client: &Client, path: &str) -> Result<Option<Seen>, Failure> {
+async fn read(client: &Client, path: &str) -> Result<Option<ObservedEntry>, Failure> {
     let Some(metadata) = found(client.stat(path).await)? else { return Ok(None) };
-    let mut seen = Seen::of(&metadata);
+    let mut seen = ObservedEntry::of(&metadata);
     if !seen.directory {
         // Open by inode, because a call in doubt may give the name to another file at any moment.
         let reader = client.open_inode(metadata.inode).await.map_err(|error| failure(&error))?;
@@ -398,11 +398,11 @@ async fn read(client: &Client, path: &str) -> Result<Option<Seen>, Failure> {
     Ok(Some(seen))
 }
 
-async fn list(client: &Client, path: &str, at: Time) -> Result<BTreeMap<String, Seen>, Failure> {
+async fn list(client: &Client, path: &str, at: Time) -> Result<BTreeMap<String, ObservedEntry>, Failure> {
     let options = ListOptions { at, ..ListOptions::default() };
     let listing = client.list(path, options).await.map_err(|error| failure(&error))?;
     let entries = listing.all().await.map_err(|error| failure(&error))?;
-    let seen = |entry: &eggs_client::Entry| Seen {
+    let seen = |entry: &eggs_client::Entry| ObservedEntry {
         inode: entry.target,
         directory: entry.target.is_directory(),
         size: None,

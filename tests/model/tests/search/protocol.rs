@@ -9,7 +9,7 @@ const STATES_MAX: usize = 20_000_000;
 /// Sampling interval. A prime keeps the sample from following the pattern in which scenarios are generated.
 const STRIDE: usize = 7;
 
-fn all_is_well(what: &str, scenarios: Vec<Scenario>, without: &[Weakness]) {
+fn assert_no_violations(what: &str, scenarios: Vec<Scenario>, without: &[Weakness]) {
     let begun = Instant::now();
     let scopes = scenarios.len();
     let mut states = 0;
@@ -63,39 +63,39 @@ fn chosen(crashes: u8) -> Vec<Scenario> {
 }
 
 #[test]
-fn every_two_transactions_on_four_directories() {
-    all_is_well("pairs", sample(Scenario::every_pair(3, 1)), &[]);
-    at_full_size(more_crashes_more_directories_three_of_any_kind);
+fn invariants_hold_for_transaction_pairs_on_four_directories() {
+    assert_no_violations("pairs", sample(Scenario::every_pair(3, 1)), &[]);
+    at_full_size(search_larger_scopes);
 }
 
 #[test]
-fn every_exchange_beside_another_transaction() {
-    all_is_well("exchanges", sample(Scenario::every_exchange(3, 2)), &[]);
-    all_is_well("exchanges on 5 directories", sample(Scenario::every_exchange(4, 1)), &[]);
+fn invariants_hold_for_exchange_with_a_concurrent_transaction() {
+    assert_no_violations("exchanges", sample(Scenario::every_exchange(3, 2)), &[]);
+    assert_no_violations("exchanges on 5 directories", sample(Scenario::every_exchange(4, 1)), &[]);
 }
 
 #[test]
-fn every_undelete_and_purge_beside_another_transaction() {
-    all_is_well("undelete and purge", sample(Scenario::every_undelete_and_purge(3, 1)), &[]);
-    at_full_size(the_dead_with_more_crashes_and_directories_and_two_drivers);
+fn invariants_hold_for_undelete_and_purge_with_a_concurrent_transaction() {
+    assert_no_violations("undelete and purge", sample(Scenario::every_undelete_and_purge(3, 1)), &[]);
+    at_full_size(search_undelete_and_purge_in_larger_scopes);
 }
 
 #[test]
-fn every_replacement_beside_another_transaction() {
-    all_is_well("replacements", sample(Scenario::every_replacement(3, 0)), &[]);
-    all_is_well(
+fn invariants_hold_for_replacement_with_a_concurrent_transaction() {
+    assert_no_violations("replacements", sample(Scenario::every_replacement(3, 0)), &[]);
+    assert_no_violations(
         "replacements on 3 directories, two drivers",
-        two_at_once(sample(Scenario::every_replacement(2, 1))),
+        with_two_drivers(sample(Scenario::every_replacement(2, 1))),
         &[],
     );
 }
 
 /// The shards remove directories on their own while the transactions run.
 #[test]
-fn every_two_transactions_beside_removals_by_shards() {
-    all_is_well("removals by shards", sample(Scenario::every_removal(3, 0)), &[]);
-    all_is_well("removals by shards on 3 directories", sample(Scenario::every_removal(2, 1)), &[]);
-    at_full_size(removals_by_shards_with_more_crashes_and_directories_and_two_drivers);
+fn invariants_hold_for_transaction_pairs_with_shard_removals() {
+    assert_no_violations("removals by shards", sample(Scenario::every_removal(3, 0)), &[]);
+    assert_no_violations("removals by shards on 3 directories", sample(Scenario::every_removal(2, 1)), &[]);
+    at_full_size(search_shard_removals_in_larger_scopes);
 }
 
 /// Returns scenarios in which shards remove directories that transactions are using, and undeletes try to
@@ -135,60 +135,72 @@ fn chosen_dead(crashes: u8) -> Vec<Scenario> {
 }
 
 #[test]
-fn three_transactions() {
-    all_is_well("chosen", chosen(1), &[]);
-    all_is_well("chosen with the dead", chosen_dead(1), &[]);
-    all_is_well("chosen with removals by shards", chosen_removals(1), &[]);
-    at_full_size(what_is_not_needed_is_not_needed_in_larger_scopes_either);
+fn invariants_hold_for_three_transactions() {
+    assert_no_violations("chosen", chosen(1), &[]);
+    assert_no_violations("chosen with the dead", chosen_dead(1), &[]);
+    assert_no_violations("chosen with removals by shards", chosen_removals(1), &[]);
+    at_full_size(search_larger_scopes_without_optional_rules);
 }
 
 /// A driver that does not know it was replaced keeps running alongside the new driver.
 #[test]
-fn two_drivers() {
-    all_is_well("pairs on 3 directories, two drivers", two_at_once(Scenario::every_pair(2, 1)), &[]);
-    all_is_well("exchanges, two drivers", two_at_once(Scenario::every_exchange(3, 1)), &[]);
+fn invariants_hold_with_two_concurrent_drivers() {
+    assert_no_violations(
+        "pairs on 3 directories, two drivers",
+        with_two_drivers(Scenario::every_pair(2, 1)),
+        &[],
+    );
+    assert_no_violations("exchanges, two drivers", with_two_drivers(Scenario::every_exchange(3, 1)), &[]);
     at_full_size(two_drivers_on_more_directories);
 }
 
-fn two_at_once(scenarios: Vec<Scenario>) -> Vec<Scenario> {
+fn with_two_drivers(scenarios: Vec<Scenario>) -> Vec<Scenario> {
     scenarios.into_iter().map(Scenario::lingering).collect()
 }
 
-fn more_crashes_more_directories_three_of_any_kind() {
-    all_is_well("chosen, 2 crashes", chosen(2), &[]);
-    all_is_well("pairs, 2 crashes", Scenario::every_pair(3, 2), &[]);
-    all_is_well("replacements, 2 crashes", Scenario::every_replacement(3, 2), &[]);
-    all_is_well("pairs on 5 directories", Scenario::every_pair(4, 1), &[]);
-    all_is_well("three moves", Scenario::every_three_moves(3, 1), &[]);
-    all_is_well("exchanges on 5 directories, 2 crashes", Scenario::every_exchange(4, 2), &[]);
+fn search_larger_scopes() {
+    assert_no_violations("chosen, 2 crashes", chosen(2), &[]);
+    assert_no_violations("pairs, 2 crashes", Scenario::every_pair(3, 2), &[]);
+    assert_no_violations("replacements, 2 crashes", Scenario::every_replacement(3, 2), &[]);
+    assert_no_violations("pairs on 5 directories", Scenario::every_pair(4, 1), &[]);
+    assert_no_violations("three moves", Scenario::every_three_moves(3, 1), &[]);
+    assert_no_violations("exchanges on 5 directories, 2 crashes", Scenario::every_exchange(4, 2), &[]);
 }
 
 fn two_drivers_on_more_directories() {
-    all_is_well("pairs, two drivers", two_at_once(Scenario::every_pair(3, 1)), &[]);
-    all_is_well("chosen, two drivers", two_at_once(chosen(1)), &[]);
+    assert_no_violations("pairs, two drivers", with_two_drivers(Scenario::every_pair(3, 1)), &[]);
+    assert_no_violations("chosen, two drivers", with_two_drivers(chosen(1)), &[]);
 }
 
-fn the_dead_with_more_crashes_and_directories_and_two_drivers() {
-    all_is_well("chosen with the dead, 2 crashes", chosen_dead(2), &[]);
-    all_is_well("chosen with the dead, two drivers", two_at_once(chosen_dead(1)), &[]);
-    all_is_well("undelete and purge, 2 crashes", Scenario::every_undelete_and_purge(3, 2), &[]);
-    let two = two_at_once(Scenario::every_undelete_and_purge(3, 1));
-    all_is_well("undelete and purge, two drivers", two, &[]);
-    all_is_well("undelete and purge on 5 directories", Scenario::every_undelete_and_purge(4, 1), &[]);
+fn search_undelete_and_purge_in_larger_scopes() {
+    assert_no_violations("chosen with the dead, 2 crashes", chosen_dead(2), &[]);
+    assert_no_violations("chosen with the dead, two drivers", with_two_drivers(chosen_dead(1)), &[]);
+    assert_no_violations("undelete and purge, 2 crashes", Scenario::every_undelete_and_purge(3, 2), &[]);
+    let two = with_two_drivers(Scenario::every_undelete_and_purge(3, 1));
+    assert_no_violations("undelete and purge, two drivers", two, &[]);
+    assert_no_violations(
+        "undelete and purge on 5 directories",
+        Scenario::every_undelete_and_purge(4, 1),
+        &[],
+    );
 }
 
-fn removals_by_shards_with_more_crashes_and_directories_and_two_drivers() {
-    all_is_well("chosen with removals, 2 crashes", chosen_removals(2), &[]);
-    all_is_well("chosen with removals, two drivers", two_at_once(chosen_removals(1)), &[]);
-    all_is_well("removals by shards, 1 crash", Scenario::every_removal(3, 1), &[]);
-    all_is_well("removals by shards, two drivers", two_at_once(Scenario::every_removal(2, 1)), &[]);
+fn search_shard_removals_in_larger_scopes() {
+    assert_no_violations("chosen with removals, 2 crashes", chosen_removals(2), &[]);
+    assert_no_violations("chosen with removals, two drivers", with_two_drivers(chosen_removals(1)), &[]);
+    assert_no_violations("removals by shards, 1 crash", Scenario::every_removal(3, 1), &[]);
+    assert_no_violations(
+        "removals by shards, two drivers",
+        with_two_drivers(Scenario::every_removal(2, 1)),
+        &[],
+    );
 }
 
 /// Searches larger scopes without the rules that [`Weakness`] documents as unneeded.
-fn what_is_not_needed_is_not_needed_in_larger_scopes_either() {
+fn search_larger_scopes_without_optional_rules() {
     for weakness in [Weakness::ClearedKeepTheirPlace, Weakness::AnyDriverFinishesSteps] {
-        all_is_well("chosen, 2 crashes", chosen(2), &[weakness]);
-        all_is_well("pairs, 2 crashes", Scenario::every_pair(3, 2), &[weakness]);
-        all_is_well("three moves", Scenario::every_three_moves(3, 1), &[weakness]);
+        assert_no_violations("chosen, 2 crashes", chosen(2), &[weakness]);
+        assert_no_violations("pairs, 2 crashes", Scenario::every_pair(3, 2), &[weakness]);
+        assert_no_violations("three moves", Scenario::every_three_moves(3, 1), &[weakness]);
     }
 }

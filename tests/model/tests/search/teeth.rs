@@ -20,11 +20,11 @@ fn swap(crashes: u8) -> Scenario {
 
 /// Returns a scenario that moves a directory into its own child while a second move takes that child away.
 /// The first move would create a loop before the second move, but not after it.
-fn into_what_leaves(crashes: u8) -> Scenario {
+fn move_into_departing_child(crashes: u8) -> Scenario {
     Scenario::new(&[0, 1], crashes).moved(1, 0, 2).moved(2, 1, 0)
 }
 
-fn goes_wrong(scenario: Scenario, without: &[Weakness], expected: Check) {
+fn assert_violation(scenario: Scenario, without: &[Weakness], expected: Check) {
     let found = search(&Protocol::new(scenario, without), STATES_MAX);
     let Violation { check, message } =
         found.counterexample.unwrap_or_else(|| panic!("without {without:?} nothing goes wrong"));
@@ -33,84 +33,88 @@ fn goes_wrong(scenario: Scenario, without: &[Weakness], expected: Check) {
 }
 
 #[test]
-fn without_claims_there_are_loops() {
-    goes_wrong(swap(0), &[ClearUnchecked], Check::NoLoop);
-    goes_wrong(swap(0), &[ClaimWhenRecorded], Check::NoLoop);
-    goes_wrong(swap(0), &[ForgetWhatWasOver], Check::NoLoop);
-    goes_wrong(swap(1), &[StepBeforeRecorded], Check::NoLoop);
+fn weakened_claims_allow_loops() {
+    assert_violation(swap(0), &[ClearUnchecked], Check::NoLoop);
+    assert_violation(swap(0), &[ClaimWhenRecorded], Check::NoLoop);
+    assert_violation(swap(0), &[ForgetWhatWasOver], Check::NoLoop);
+    assert_violation(swap(1), &[StepBeforeRecorded], Check::NoLoop);
 }
 
 #[test]
-fn an_exchange_is_two_moves() {
+fn exchange_must_claim_both_of_its_moves() {
     // The exchange puts a directory under directory 1, while directory 1 is concurrently moved under that
     // directory.
     let exchange = |crashes| Scenario::new(&[0, 0, 1], crashes).exchange((3, 1), (2, 0)).moved(1, 0, 2);
-    goes_wrong(exchange(0), &[ClaimOneOfTwo], Check::NoLoop);
-    goes_wrong(exchange(0), &[ClearUnchecked], Check::NoLoop);
-    goes_wrong(exchange(1), &[DropClaims], Check::NoLoop);
+    assert_violation(exchange(0), &[ClaimOneOfTwo], Check::NoLoop);
+    assert_violation(exchange(0), &[ClearUnchecked], Check::NoLoop);
+    assert_violation(exchange(1), &[DropClaims], Check::NoLoop);
 }
 
 #[test]
-fn a_new_driver_has_to_know_what_was_cleared() {
-    goes_wrong(swap(1), &[DropClaims], Check::NoLoop);
-    goes_wrong(swap(2), &[AnyDriverClears], Check::NoLoop);
-    goes_wrong(swap(2), &[ViewBeforeTakeOver], Check::NoLoop);
-    goes_wrong(swap(1).lingering(), &[ViewBeforeTakeOver], Check::Finishes);
-    goes_wrong(swap(3), &[LateView], Check::NoLoop);
-    goes_wrong(swap(2), &[IgnoreReplaced], Check::Finishes);
+fn new_driver_must_know_which_transactions_were_cleared() {
+    assert_violation(swap(1), &[DropClaims], Check::NoLoop);
+    assert_violation(swap(2), &[AnyDriverClears], Check::NoLoop);
+    assert_violation(swap(2), &[ViewBeforeTakeOver], Check::NoLoop);
+    assert_violation(swap(1).lingering(), &[ViewBeforeTakeOver], Check::Finishes);
+    assert_violation(swap(3), &[LateView], Check::NoLoop);
+    assert_violation(swap(2), &[IgnoreReplaced], Check::Finishes);
 }
 
 #[test]
-fn refusals_have_to_be_true_and_durable() {
-    goes_wrong(into_what_leaves(0), &[RefuseUnchecked], Check::TrueRefusal);
-    goes_wrong(into_what_leaves(1), &[AnswerBeforeRecorded], Check::OneAnswer);
-    goes_wrong(into_what_leaves(1), &[AnyDriverFinishes], Check::Finishes);
+fn refusals_must_be_correct_and_durable() {
+    assert_violation(move_into_departing_child(0), &[RefuseUnchecked], Check::TrueRefusal);
+    assert_violation(move_into_departing_child(1), &[AnswerBeforeRecorded], Check::OneAnswer);
+    assert_violation(move_into_departing_child(1), &[AnyDriverFinishes], Check::Finishes);
     // The second move wants the old name of the first one's directory.
     let same_name = Scenario::new(&[0, 1], 1).rename(1, (0, 1), (2, 9)).rename(2, (1, 2), (0, 1));
-    goes_wrong(same_name, &[RefusedKeepNoLocks, ClearedKeepTheirPlace], Check::Finishes);
+    assert_violation(same_name, &[RefusedKeepNoLocks, ClearedKeepTheirPlace], Check::Finishes);
 }
 
 #[test]
-fn the_dead_are_owned_once() {
+fn dead_directories_must_have_exactly_one_owner() {
     let dead = |crashes| Scenario::new(&[0, 0], crashes).dead(2);
     for new in [0, 1] {
         let both = [dead(0).undelete(0, new).purge(0), dead(0).undelete(0, new)];
         for scenario in both {
-            goes_wrong(scenario, &[DeathStaysOwned], Check::OwnedOnce);
+            assert_violation(scenario, &[DeathStaysOwned], Check::OwnedOnce);
         }
     }
     // The purged directory still contains a dead entry.
     let inside = Scenario::new(&[0, 1], 0).dead(1).dead(2).purge(0);
-    goes_wrong(inside, &[PurgeUnlocked], Check::PurgedIsGone);
+    assert_violation(inside, &[PurgeUnlocked], Check::PurgedIsGone);
 }
 
 #[test]
-fn what_a_shard_removes_by_itself_does_not_disturb_a_move() {
+fn shard_removals_must_not_interfere_with_moves() {
     // The new parent (3) and its parent (2) are removed, then undeleted under the directory that is being
     // moved into them.
     let below_itself =
         Scenario::new(&[0, 0, 2], 0).may_go(3, 2).may_go(2, 0).moved(1, 0, 3).undelete(1, 1).undelete(0, 2);
     for weakness in [UndeleteShares, OneLook] {
-        goes_wrong(below_itself.clone(), &[weakness], Check::TrueRefusal);
+        assert_violation(below_itself.clone(), &[weakness], Check::TrueRefusal);
     }
     let moved = || Scenario::new(&[0, 0], 0).moved(1, 0, 2);
-    goes_wrong(moved().may_go(1, 0), &[RemoveLocked], Check::OwnedOnce);
-    goes_wrong(moved().may_go(1, 2), &[RemoveNotOwned], Check::StepSucceeds);
+    assert_violation(moved().may_go(1, 0), &[RemoveLocked], Check::OwnedOnce);
+    assert_violation(moved().may_go(1, 2), &[RemoveNotOwned], Check::StepSucceeds);
     let out_of_it = Scenario::new(&[0, 1], 0).moved(2, 1, 0).may_go(1, 0);
-    goes_wrong(out_of_it, &[RemoveWithLocked], Check::RemovedIsEmpty);
+    assert_violation(out_of_it, &[RemoveWithLocked], Check::RemovedIsEmpty);
 }
 
 #[test]
-fn a_replaced_directory_is_locked_and_an_owner_that_stays_is_not_set() {
-    goes_wrong(Scenario::new(&[0, 0, 2], 0).moved_over(1, 2), &[ReplaceUnlocked], Check::OneVisibleName);
+fn replacement_must_lock_its_target_and_skip_unchanged_owners() {
+    assert_violation(
+        Scenario::new(&[0, 0, 2], 0).moved_over(1, 2),
+        &[ReplaceUnlocked],
+        Check::OneVisibleName,
+    );
     // Pick a scenario in which a shard may remove the moved directory from its new name.
     let mut all = Scenario::every_replacement(2, 0).into_iter();
     let removed = all.find(|scenario| !scenario.removals.is_empty()).unwrap();
-    goes_wrong(removed, &[SetSameOwner], Check::StepSucceeds);
+    assert_violation(removed, &[SetSameOwner], Check::StepSucceeds);
 }
 
 #[test]
-fn what_is_not_needed_to_stay_a_tree() {
+fn optional_rules_are_not_needed_to_preserve_the_tree() {
     let rules: [&[Weakness]; 5] = [
         &[OvertakeWaiting],
         &[ClearedKeepTheirPlace],
@@ -120,7 +124,7 @@ fn what_is_not_needed_to_stay_a_tree() {
     ];
     for without in rules {
         let three = Scenario::new(&[0, 0, 0], 1).moved(1, 0, 2).moved(2, 0, 3).moved(3, 0, 1);
-        for scenario in [swap(2), into_what_leaves(2), three] {
+        for scenario in [swap(2), move_into_departing_child(2), three] {
             let found = search(&Protocol::new(scenario, without), STATES_MAX);
             assert_eq!(found.counterexample, None, "without {without:?}");
         }

@@ -150,7 +150,7 @@ fn compare(expected: &Value, found: &Value, place: &str, differences: &mut Vec<S
 }
 
 #[test]
-fn what_is_missing_or_changed_is_a_difference() {
+fn missing_or_changed_values_are_reported_as_differences() {
     let expected = json!({ "a": [{ "b": 1 }, { "b": null }], "c": "d" });
     assert!(differences(&expected, &json!({ "a": [{ "b": 1, "new": 2 }, {}], "c": "d", "e": 3 })).is_empty());
     for found in [

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use eggs_proto::limits::LEVEL_DRIVES;
+use eggs_proto::limits::LEVEL_0_5_0;
 use eggs_proto::{flags, pb};
 
 use super::safety::spans_on_disks;
@@ -21,7 +21,7 @@ pub(crate) fn check(world: &World) -> Result<(), Violation> {
     let losses = layouts.losses.unwrap_or(target.losses);
     let has_three_domains = domains.values().collect::<BTreeSet<_>>().len() >= 3 && !target.ignores_domains;
     for (file, span) in spans_on_disks(world, |_| true)? {
-        if span.fit() == pb::Fit::Exact && world.cluster.founder.level() < LEVEL_DRIVES {
+        if span.fit() == pb::Fit::Exact && world.cluster.founder.level() < LEVEL_0_5_0 {
             continue;
         }
         let holders = span.blocks.iter().map(|block| domains.get(&block.block_service)).collect::<Vec<_>>();

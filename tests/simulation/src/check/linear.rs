@@ -165,14 +165,14 @@ mod tests {
     }
 
     #[test]
-    fn what_follows_sees_what_was() {
+    fn reads_see_exactly_the_writes_that_precede_them() {
         assert!(is_linearizable(&[write(0, 1, 1), read(2, 3, 1)]));
         assert!(!is_linearizable(&[write(0, 1, 1), read(2, 3, 0)]));
         assert!(!is_linearizable(&[read(0, 1, 1), write(2, 3, 1)]));
     }
 
     #[test]
-    fn what_overlaps_has_either_order() {
+    fn overlapping_operations_may_take_either_order() {
         assert!(is_linearizable(&[write(0, 10, 1), write(0, 10, 2), read(11, 12, 1)]));
         assert!(is_linearizable(&[write(0, 10, 1), write(0, 10, 2), read(11, 12, 2)]));
         assert!(is_linearizable(&[write(0, 10, 1), read(1, 2, 0), read(3, 4, 1)]));
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_never_answered_may_have_been_or_not() {
+    fn unanswered_write_may_or_may_not_take_effect() {
         let lost = Operation { returned: None, certain: false, ..write(0, 0, 1) };
         assert!(is_linearizable(&[lost.clone(), read(1, 2, 0), read(3, 4, 1), read(5, 6, 1)]));
         assert!(is_linearizable(&[lost.clone(), read(1, 2, 0)]));
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn long_histories_are_no_trouble() {
+    fn long_history_stays_within_search_limit() {
         let mut all = Vec::new();
         for n in 0..60u64 {
             all.push(write(n * 10, n * 10 + 25, (n % 250) as u8));

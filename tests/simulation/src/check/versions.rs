@@ -11,7 +11,7 @@ use eggs_client_core::versions::{KeyVersion, VersionId, Versioned};
 use eggs_proto::{InodeId, Time};
 
 use crate::client::calls::Calls;
-use crate::client::keys::Shown;
+use crate::client::keys::VisibleKeyVersion;
 use crate::history::Edge;
 use crate::violation::{Check, Violation};
 use crate::world::World;
@@ -125,8 +125,10 @@ impl Key {
         let (since, floor) = ledger.floor(at)?;
         let is_right = match shown {
             // Expiry leaves no marker.
-            Shown::Nothing => self.regime == BucketRetention::Expiring || ledger.may_have_marker(since, at),
-            Shown::File(file) => {
+            VisibleKeyVersion::Nothing => {
+                self.regime == BucketRetention::Expiring || ledger.may_have_marker(since, at)
+            }
+            VisibleKeyVersion::File(file) => {
                 !ledger.was_dropped(file, at) && ledger.made.get(&file).is_none_or(|&made| made >= since)
             }
         };

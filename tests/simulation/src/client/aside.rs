@@ -5,7 +5,7 @@
 //! that pauses would.
 
 use eggs_client_core::layout::Rules;
-use eggs_proto::limits::LEVEL_DRIVES;
+use eggs_proto::limits::LEVEL_0_5_0;
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::{InodeId, ShardError, pb};
 
@@ -17,7 +17,7 @@ const SPANS: usize = 4;
 
 impl Calls {
     pub(super) fn uses_staged_spans(&self) -> bool {
-        self.port.cluster.workload == WorkloadKind::Wide && self.map.borrow().level >= LEVEL_DRIVES
+        self.port.cluster.workload == WorkloadKind::Wide && self.map.borrow().level >= LEVEL_0_5_0
     }
 
     /// Works like [`Calls::write_spans`], but with staged spans. If the file is abandoned, its staged spans

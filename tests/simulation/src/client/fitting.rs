@@ -7,7 +7,7 @@ use eggs_client_core::encode::Encoded;
 use eggs_client_core::span::StoredSpan;
 use eggs_client_core::write::WriteSpan;
 use eggs_janitor_core::refit;
-use eggs_proto::limits::LEVEL_DRIVES;
+use eggs_proto::limits::LEVEL_0_5_0;
 use eggs_proto::pb::swap_span::Change;
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::{InodeId, ShardError, pb};
@@ -29,7 +29,7 @@ impl Calls {
     /// Returns policies that make this workload's spans fitted, and long enough to have stripes. Writers
     /// always try 4+2 first.
     pub(super) fn fitted(&self, policies: &pb::Policies) -> pb::Policies {
-        if self.port.cluster.workload != WorkloadKind::Drives || self.map.borrow().level < LEVEL_DRIVES {
+        if self.port.cluster.workload != WorkloadKind::Drives || self.map.borrow().level < LEVEL_0_5_0 {
             return policies.clone();
         }
         let span =

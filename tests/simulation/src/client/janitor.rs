@@ -44,7 +44,7 @@ use crate::nodes::{decode, encode, request_header};
 use crate::violation::Check;
 
 /// How long a disk must be offline before it is written off. This is longer than an ordinary host outage.
-const GIVE_UP_AFTER: Duration = Duration::from_secs(12);
+const WRITE_OFF_AFTER: Duration = Duration::from_secs(12);
 /// The maximum number of spans that one round repairs, so that the disks are checked again soon.
 const REPAIRS_MAX: usize = 12;
 /// The timeout for calls to a block service.
@@ -64,7 +64,7 @@ pub(crate) struct Janitor {
     propagator: Propagator,
     share: Rc<Cell<Share>>,
     /// Whether this janitor also writes off disks, collects history and erases garbage.
-    does_the_rest: bool,
+    runs_cluster_tasks: bool,
     /// The backup runner, in workloads with backups. A janitor that has one also erases garbage.
     backer: Option<Rc<BackupRunner>>,
     restripes: Rc<Gate>,
@@ -76,7 +76,7 @@ pub(crate) struct Janitor {
     /// Whether every round checks all blocks.
     thorough: bool,
     /// How long a disk must be offline before this janitor writes it off.
-    give_up_after: Duration,
+    write_off_after: Duration,
 }
 
 /// Results of one janitor round.
@@ -98,7 +98,7 @@ pub(crate) struct Findings {
 /// Runs janitor `number` for one process lifetime.
 pub(crate) async fn run(number: usize, port: Port, common: Rc<Common>) {
     let mut janitor = Janitor::new(port, Rc::clone(&common)).await;
-    janitor.does_the_rest = number == 0;
+    janitor.runs_cluster_tasks = number == 0;
     janitor.share.set(Share::NONE);
     janitor.back_up_as([Role::Chosen, Role::Relieved].get(number).copied());
     let mut backups = janitor.backer.clone().map(|backer| Box::pin(backer.run()));
@@ -129,7 +129,7 @@ pub(crate) async fn finish(port: Port, common: Rc<Common>, rounds: usize) -> Res
     let mut janitor = Janitor::new(port, common).await;
     janitor.thorough = true;
     janitor.back_up_as(Some(Role::Finishing));
-    janitor.give_up_after = Duration::from_secs(3);
+    janitor.write_off_after = Duration::from_secs(3);
     let mut last = Findings::default();
     for _ in 0..rounds {
         last = janitor.round().await;
@@ -167,14 +167,14 @@ impl Janitor {
             calls,
             common,
             share: Rc::new(Cell::new(Share::ALL)),
-            does_the_rest: true,
+            runs_cluster_tasks: true,
             backer: None,
             restripes: Rc::default(),
             watch: Watch::default(),
             bad: BTreeMap::new(),
             rounds: 0,
             thorough: false,
-            give_up_after: GIVE_UP_AFTER,
+            write_off_after: WRITE_OFF_AFTER,
         }
     }
 
@@ -199,7 +199,7 @@ impl Janitor {
         let mut found = Findings::default();
         self.calls.refresh().await;
         self.rounds += 1;
-        if self.does_the_rest {
+        if self.runs_cluster_tasks {
             self.give_up().await;
             let until = self.until();
             match self.collector.round(self.thorough, until).await {
@@ -230,7 +230,7 @@ impl Janitor {
                 self.common.history.borrow_mut().fail(Check::Repair, what);
             }
         }
-        if !self.does_the_rest && self.backer.is_none() {
+        if !self.runs_cluster_tasks && self.backer.is_none() {
             return found;
         }
         if let Some(backer) = self.backer.as_ref().filter(|_| self.thorough) {
@@ -251,7 +251,7 @@ impl Janitor {
     async fn give_up(&mut self) {
         // Allow any gap between observations. Rounds take a long time, and each one starts with a fresh map.
         let apart = Duration::MAX;
-        let limits = Limits { after: Some(self.give_up_after), disks: u32::MAX, share_percent: 100, apart };
+        let limits = Limits { after: Some(self.write_off_after), disks: u32::MAX, share_percent: 100, apart };
         let now = self.calls.port.time();
         let verdict = {
             let map = self.calls.map.borrow();

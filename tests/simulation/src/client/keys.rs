@@ -16,7 +16,7 @@ const PATIENCE: u64 = 30 * SECOND;
 
 /// The result of reading a key without specifying a version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Shown {
+pub(crate) enum VisibleKeyVersion {
     Nothing,
     File(InodeId),
 }
@@ -43,15 +43,15 @@ impl Calls {
 
     /// Reads the key at an instant (0 means now). If the history for that instant is gone, the read counts as
     /// failed.
-    pub async fn shown(&self, key: &Key, at: Time) -> Option<Shown> {
+    pub async fn shown(&self, key: &Key, at: Time) -> Option<VisibleKeyVersion> {
         let components = vec![key.edge.name.clone()];
         let walk = pb::Walk { start: key.edge.directory.0, components, at: at.0, ..Default::default() };
         let ShardAnswer::Walk(reply) = self.walk(walk, self.port.now() + PATIENCE).await.ok()?.ok()? else {
             return None;
         };
         match reply.stopped {
-            None => Some(Shown::File(InodeId(reply.inode))),
-            Some(error) => (error.code == ShardError::NotFound.code()).then_some(Shown::Nothing),
+            None => Some(VisibleKeyVersion::File(InodeId(reply.inode))),
+            Some(error) => (error.code == ShardError::NotFound.code()).then_some(VisibleKeyVersion::Nothing),
         }
     }
 

@@ -8,7 +8,7 @@ use eggs_client_core::encode::{Encoded, encode};
 use eggs_client_core::layout::{Rules, Storage};
 use eggs_client_core::reservations::{Kind, Reservation, is_outdated};
 use eggs_client_core::write::WriteBlock;
-use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::limits::LEVEL_0_4_0;
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::pb::write_result::Result as Written;
 use eggs_proto::{InodeId, flags, pb};
@@ -26,7 +26,7 @@ impl Calls {
         until: u64,
     ) -> Result<Option<(pb::LinkReply, u64)>, FileError> {
         let is_on = matches!(self.port.cluster.workload, WorkloadKind::Leases | WorkloadKind::Readers)
-            && self.map.borrow().level >= LEVEL_NEEDS;
+            && self.map.borrow().level >= LEVEL_0_4_0;
         if !is_on || file.abandon_after.is_some() {
             return Ok(None);
         }

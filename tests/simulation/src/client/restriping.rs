@@ -11,7 +11,7 @@ use crate::bug::Bug;
 use crate::kernel::{MILLISECOND, SECOND};
 
 /// The interval at which waiters poll a gate.
-const LOOK_INTERVAL: u64 = 20 * MILLISECOND;
+const POLL_INTERVAL: u64 = 20 * MILLISECOND;
 /// The number of files per shard that [`all_shards`] restripes.
 const FILES_OF_SHARD: u32 = 3;
 
@@ -29,7 +29,7 @@ impl Gate {
     pub async fn closed<T>(&self, port: &Port, work: impl Future<Output = T>) -> T {
         self.is_closed.set(true);
         while self.inside.get() > 0 {
-            port.sleep(LOOK_INTERVAL).await;
+            port.sleep(POLL_INTERVAL).await;
         }
         let outcome = work.await;
         self.is_closed.set(false);
@@ -39,7 +39,7 @@ impl Gate {
     /// Runs `swap` once the gate is open.
     pub async fn pass<T>(&self, port: &Port, swap: impl Future<Output = T>) -> T {
         while self.is_closed.get() && port.cluster.bug != Some(Bug::RestripeWithinRound) {
-            port.sleep(LOOK_INTERVAL).await;
+            port.sleep(POLL_INTERVAL).await;
         }
         self.inside.set(self.inside.get() + 1);
         let outcome = swap.await;

@@ -13,29 +13,29 @@ use crate::history::{Claim, Death, Edge, Expect, Outcome};
 
 /// The reason why a shard or the coordinator rejected an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Refused {
+enum DeadEntryRejection {
     NotFound,
     Exists,
     NotEmpty,
     NotOwned,
 }
 
-impl Refused {
-    fn by_shard(error: ShardError) -> Option<Refused> {
+impl DeadEntryRejection {
+    fn by_shard(error: ShardError) -> Option<DeadEntryRejection> {
         match error {
-            ShardError::NotFound => Some(Refused::NotFound),
-            ShardError::Exists => Some(Refused::Exists),
-            ShardError::NotOwned => Some(Refused::NotOwned),
+            ShardError::NotFound => Some(DeadEntryRejection::NotFound),
+            ShardError::Exists => Some(DeadEntryRejection::Exists),
+            ShardError::NotOwned => Some(DeadEntryRejection::NotOwned),
             _ => None,
         }
     }
 
-    fn by_coordinator(error: CrossdirError) -> Option<Refused> {
+    fn by_coordinator(error: CrossdirError) -> Option<DeadEntryRejection> {
         match error {
-            CrossdirError::NotFound => Some(Refused::NotFound),
-            CrossdirError::Exists => Some(Refused::Exists),
-            CrossdirError::NotEmpty => Some(Refused::NotEmpty),
-            CrossdirError::NotOwned => Some(Refused::NotOwned),
+            CrossdirError::NotFound => Some(DeadEntryRejection::NotFound),
+            CrossdirError::Exists => Some(DeadEntryRejection::Exists),
+            CrossdirError::NotEmpty => Some(DeadEntryRejection::NotEmpty),
+            CrossdirError::NotOwned => Some(DeadEntryRejection::NotOwned),
             _ => None,
         }
     }
@@ -89,7 +89,9 @@ impl Workload {
                 (None, Some(WriteAnswer::Link(link))) => (Ok(Time(link.created_at)), Some(time)),
                 // The shard returned transient errors until the deadline, so the undelete did not happen.
                 (Some(ShardError::Locked), _) => return self.end(id, Outcome::Refused, Vec::new()),
-                (Some(error), _) => (Err((Refused::by_shard(error), format!("{error:?}"))), Some(time)),
+                (Some(error), _) => {
+                    (Err((DeadEntryRejection::by_shard(error), format!("{error:?}"))), Some(time))
+                }
                 (None, other) => return self.fail(id, &format!("answered {other:?}")),
             }
         } else {
@@ -103,7 +105,9 @@ impl Workload {
             });
             match self.calls.crossdir(op, until).await {
                 Ok(Ok(CrossdirAnswer::UndeleteInode(reply))) => (Ok(Time(reply.created_at)), None),
-                Ok(Err(error)) => (Err((Refused::by_coordinator(error), format!("{error:?}"))), None),
+                Ok(Err(error)) => {
+                    (Err((DeadEntryRejection::by_coordinator(error), format!("{error:?}"))), None)
+                }
                 Err(GaveUp) => return self.gave_up(id),
                 other => return self.fail(id, &format!("answered {other:?}")),
             }
@@ -115,16 +119,16 @@ impl Workload {
                 }
                 self.end(id, Outcome::Acknowledged, vec![born(Some(at))]);
             }
-            Err((Some(Refused::Exists), _)) => {
+            Err((Some(DeadEntryRejection::Exists), _)) => {
                 self.refused(id, Claim::Saw { edge: new, expect: Expect::Present, at });
             }
-            Err((Some(Refused::NotFound), _)) => {
+            Err((Some(DeadEntryRejection::NotFound), _)) => {
                 // A directory that was moved away may have died, and been purged, elsewhere.
                 let purged = Claim::PurgedInode(target);
                 let claims = vec![Claim::Gone(new.directory), Claim::NoDeath(death), purged];
                 self.refused(id, Claim::AnyOf(claims));
             }
-            Err((Some(Refused::NotOwned), _)) => self.refused(id, Claim::NotOwned(death)),
+            Err((Some(DeadEntryRejection::NotOwned), _)) => self.refused(id, Claim::NotOwned(death)),
             Err((_, error)) => self.fail(id, &format!("refused with {error}")),
         }
     }
@@ -161,7 +165,7 @@ impl Workload {
             match (refusal(&result), result.result) {
                 (None, Some(WriteAnswer::Done(_))) => Ok(()),
                 (Some(ShardError::Locked), _) => return self.end(id, Outcome::Refused, Vec::new()),
-                (Some(error), _) => Err((Refused::by_shard(error), format!("{error:?}"))),
+                (Some(error), _) => Err((DeadEntryRejection::by_shard(error), format!("{error:?}"))),
                 (None, other) => return self.fail(id, &format!("answered {other:?}")),
             }
         } else {
@@ -170,16 +174,16 @@ impl Workload {
             let op = pb::PurgeInode { directory, name, died_at, target, removal: None };
             match self.calls.crossdir(CrossdirOp::PurgeInode(op), until).await {
                 Ok(Ok(CrossdirAnswer::PurgeInode(_))) => Ok(()),
-                Ok(Err(error)) => Err((Refused::by_coordinator(error), format!("{error:?}"))),
+                Ok(Err(error)) => Err((DeadEntryRejection::by_coordinator(error), format!("{error:?}"))),
                 Err(GaveUp) => return self.gave_up(id),
                 other => return self.fail(id, &format!("answered {other:?}")),
             }
         };
         let claim = match answer {
             Ok(()) => return self.end(id, Outcome::Acknowledged, vec![purged]),
-            Err((Some(Refused::NotFound), _)) => Claim::NoDeath(death),
-            Err((Some(Refused::NotOwned), _)) => Claim::NotOwned(death),
-            Err((Some(Refused::NotEmpty), _)) => Claim::HadDead(target),
+            Err((Some(DeadEntryRejection::NotFound), _)) => Claim::NoDeath(death),
+            Err((Some(DeadEntryRejection::NotOwned), _)) => Claim::NotOwned(death),
+            Err((Some(DeadEntryRejection::NotEmpty), _)) => Claim::HadDead(target),
             Err((_, error)) => return self.fail(id, &format!("refused with {error}")),
         };
         self.refused(id, claim);

@@ -48,9 +48,9 @@ pub(crate) struct Reader {
 }
 
 /// A guard that ends a write even if its future is dropped.
-struct OnItsWay<'a>(&'a Reader, Option<InFlightWrite>);
+struct InFlightWriteGuard<'a>(&'a Reader, Option<InFlightWrite>);
 
-impl Drop for OnItsWay<'_> {
+impl Drop for InFlightWriteGuard<'_> {
     fn drop(&mut self) {
         if let Some(writing) = self.1.take() {
             self.0.holds.borrow_mut().end_write(writing, None);
@@ -97,7 +97,7 @@ impl Reader {
     ) -> Answered<Reply, ShardError> {
         let Op::Write(mut write) = op else { return self.read(calls, shard, op, until).await };
         let writing = self.holds.borrow_mut().begin_write(shard, &mut write);
-        let mut on_its_way = OnItsWay(self, writing);
+        let mut on_its_way = InFlightWriteGuard(self, writing);
         let answer = calls.shard_as_is(shard, (Op::Write(write), None), ids, until).await?;
         if let Ok((Reply::Write(reply), _)) = &answer
             && let Some(writing) = on_its_way.1.take()

@@ -49,12 +49,12 @@ enum Garbage {
 
 /// Blocks that were seen in spans before any janitor searched their disks to empty them.
 #[derive(Debug, Default)]
-pub(crate) struct Witnessed {
+pub(crate) struct ObservedBlocks {
     blocks: RefCell<BTreeMap<BlockServiceId, Blocks>>,
     searched: RefCell<BTreeSet<BlockServiceId>>,
 }
 
-impl Witnessed {
+impl ObservedBlocks {
     /// Removes and returns the blocks recorded for a disk, so that each block is checked only once.
     fn take(&self, disk: BlockServiceId) -> Blocks {
         self.blocks.borrow_mut().remove(&disk).unwrap_or_default()

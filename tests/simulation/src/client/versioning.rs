@@ -19,7 +19,7 @@ use eggs_proto::{InodeId, Time, pb};
 use super::alone::DirectoryOpRoute;
 use super::calls::refusal;
 use super::files::NewFile;
-use super::keys::Shown;
+use super::keys::VisibleKeyVersion;
 use super::workload::{SMALL_BYTES_MAX, Workload};
 use crate::bug::Bug;
 use crate::check::versions::{BucketRetention, Key};
@@ -347,7 +347,7 @@ impl Workload {
             spares_placeholder: false,
         };
         let at = self.done_at(directory, Op::Unlink(op)).await?;
-        let Shown::File(file) = self.calls.shown(key, Time(at.0 - 1)).await? else { return None };
+        let VisibleKeyVersion::File(file) = self.calls.shown(key, Time(at.0 - 1)).await? else { return None };
         let is_due = key.regime == BucketRetention::Expiring && entry.created_at + EXPIRE <= now.0;
         if !is_due || file.0 != entry.target {
             let what = format!("{file} has expired at {at:?}, after {expected} was judged at {now:?}");

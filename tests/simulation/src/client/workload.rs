@@ -61,7 +61,7 @@ pub(crate) struct Common {
     /// Blocks of spans that were missing although their disks were available.
     pub missing: RefCell<Vec<(InodeId, BlockServiceId, BlockId)>>,
     pub stamps: RefCell<super::mounting::Stamps>,
-    pub witnessed: super::sharing::Witnessed,
+    pub witnessed: super::sharing::ObservedBlocks,
     pub leases: RefCell<crate::check::leases::Witness>,
     pub readers: RefCell<crate::check::readers::Witness>,
     /// Number of spans that the janitor repaired while faults were being injected.

@@ -128,7 +128,7 @@ impl Registry {
                 let now = self.monotonic_time(kernel);
                 match self.health.as_mut() {
                     Some(health) if passed_on => health.passed_on(&op, now),
-                    Some(health) => health.came_directly(&op),
+                    Some(health) => health.arrived_directly(&op),
                     None => {}
                 }
                 self.run(kernel, waiter, &op, write)

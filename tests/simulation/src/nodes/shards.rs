@@ -457,7 +457,7 @@ impl ShardStore {
         match (admission, &offered) {
             (Some(SharedHoldAdmission::Wait(until)), _) => return Ok(self.hold_back(kernel, writing, until)),
             (Some(SharedHoldAdmission::Propose(flight)), ProposalOutcome::Proposed) => {
-                self.readers.proposed(waiter, flight)
+                self.readers.proposed(waiter, flight);
             }
             _ => {}
         }

@@ -269,14 +269,14 @@ fn history(seed: u64, bug: Option<Bug>) -> Result<(), String> {
 }
 
 #[test]
-fn leaps_of_time_end_no_lock() {
+fn clock_jumps_do_not_expire_locks_early() {
     for seed in 0..100 {
         assert_eq!(history(seed, None), Ok(()), "seed {seed}");
     }
 }
 
 #[test]
-fn planted_bugs_of_clocks_are_caught() {
+fn planted_clock_bugs_are_caught() {
     for bug in [Bug::NoteLost, Bug::Undated, Bug::AnswerIgnored, Bug::GapUnconfirmed] {
         assert!((0..100).any(|seed| history(seed, Some(bug)).is_err()), "{bug:?}");
     }
@@ -284,7 +284,7 @@ fn planted_bugs_of_clocks_are_caught() {
 
 /// The cluster follows such a clock, because the jump could be a period without power.
 #[test]
-fn a_plausible_clock_that_stays_ahead_ends_no_lock() {
+fn plausible_clock_that_stays_ahead_does_not_expire_locks() {
     for (hosts, restarts) in [(1, false), (1, true), (3, false), (3, true)] {
         let mut world = World::new(hosts, None);
         world.lock_snapshot(DAY);
@@ -301,7 +301,7 @@ fn a_plausible_clock_that_stays_ahead_ends_no_lock() {
 }
 
 #[test]
-fn locks_wait_for_a_rest_until_it_is_confirmed_or_they_are_over() {
+fn lock_expiry_lags_after_downtime_until_confirmed_or_elapsed() {
     let ends: [fn(&mut World); 3] = [
         |world| world.has_time_service = true,
         |world| world.ask(&Op::PauseCollection(pb::PauseCollection { paused: true, trusts_clock: true })),
@@ -320,7 +320,7 @@ fn locks_wait_for_a_rest_until_it_is_confirmed_or_they_are_over() {
 }
 
 #[test]
-fn a_long_time_without_power_needs_no_command_once_a_time_service_confirms_it() {
+fn long_outage_recovers_automatically_once_time_service_confirms_it() {
     for (hosts, days) in [(1, 20), (1, 31), (3, 31), (3, 300)] {
         let mut world = World::new(hosts, None);
         world.lock_snapshot(310 * DAY);
@@ -341,7 +341,7 @@ fn a_long_time_without_power_needs_no_command_once_a_time_service_confirms_it() 
 }
 
 #[test]
-fn a_faulty_time_service_confirms_neither_a_leap_nor_the_wrong_year() {
+fn faulty_time_service_cannot_confirm_clock_jump_or_wrong_year() {
     for (error, restarts) in [(31 * DAY, false), (400 * DAY, true), (-31 * DAY, true)] {
         let mut world = World::new(3, None);
         world.has_time_service = true;

@@ -224,7 +224,7 @@ fn run(seed: u64, bug: Option<Bug>) -> Result<World, &'static str> {
 }
 
 #[test]
-fn a_tree_stays_under_its_ceiling_however_many_write() {
+fn usage_stays_under_ceiling_with_any_number_of_writers() {
     let mut refused = 0;
     let mut queued = 0;
     for seed in 0..SEEDS {
@@ -236,7 +236,7 @@ fn a_tree_stays_under_its_ceiling_however_many_write() {
 }
 
 #[test]
-fn planted_bugs_of_credit_are_caught() {
+fn planted_credit_bugs_are_caught() {
     for bug in [Bug::ForgetsFormerCredit, Bug::MissesSlowShards] {
         let is_caught = |seed| run(seed, Some(bug)).is_err_and(|violation| violation.starts_with("QU-1"));
         assert!((0..10 * SEEDS).any(is_caught), "{bug:?}");

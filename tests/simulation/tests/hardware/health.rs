@@ -24,7 +24,7 @@ use super::{LARGE, MIB, SLACK_BYTES, SMALL};
 
 const EVENTS: usize = 16;
 /// Findings about metadata. The test ignores them, because the rack has no real stores and no backups.
-const OF_METADATA: [Kind; 6] = [
+const METADATA_FINDINGS: [Kind; 6] = [
     Kind::NoLeader,
     Kind::NotCreated,
     Kind::UnderReplicated,
@@ -34,7 +34,7 @@ const OF_METADATA: [Kind; 6] = [
 ];
 
 #[test]
-fn health_is_true_after_every_event_of_the_hardware() {
+fn health_is_accurate_after_every_hardware_event() {
     super::for_seeds(|seed| {
         let mut site = Site::new(seed);
         for _ in 0..EVENTS {
@@ -292,8 +292,8 @@ impl Site {
     /// Returns the reasons why the cluster is not healthy.
     fn reasons(&mut self) -> BTreeMap<Kind, String> {
         let found = findings::of(&self.map()).into_iter();
-        let found =
-            found.filter(|finding| finding.state != State::Healthy && !OF_METADATA.contains(&finding.kind));
+        let found = found
+            .filter(|finding| finding.state != State::Healthy && !METADATA_FINDINGS.contains(&finding.kind));
         found.map(|finding| (finding.kind, finding.text)).collect()
     }
 

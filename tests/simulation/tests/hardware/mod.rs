@@ -28,13 +28,13 @@ const SLACK_BYTES: u64 = 6 * MIB;
 
 type Disk = pb::BlockServiceInfo;
 /// Maps a disk to the unit that fails as a whole: its host, its device or the disk itself.
-type Part = fn(&Disk) -> String;
-const HOST: Part = |disk| disk.host.clone();
-const DEVICE: Part = |disk| disk.device.to_string();
-const DISK: Part = |disk| disk.id.to_string();
+type FailureUnit = fn(&Disk) -> String;
+const HOST: FailureUnit = |disk| disk.host.clone();
+const DEVICE: FailureUnit = |disk| disk.device.to_string();
+const DISK: FailureUnit = |disk| disk.id.to_string();
 
 #[test]
-fn claims_about_drawn_hardware_are_true() {
+fn safety_and_capacity_claims_hold_on_random_hardware() {
     for_seeds(history);
 }
 
@@ -105,7 +105,7 @@ impl Rack {
     }
 
     /// Sets flags on the disks of a random host or device, but only if all files survive its loss.
-    fn take_away(&mut self, part: Part, bits: u32) {
+    fn take_away(&mut self, part: FailureUnit, bits: u32) {
         let chosen = part(self.disks.choose(&mut self.rng).unwrap());
         let is_chosen = |disk: &Disk| part(disk) == chosen;
         if self.all_blocks().all(|blocks| self.is_readable(blocks, &is_chosen))
@@ -134,7 +134,7 @@ impl Rack {
 
     /// Returns whether the blocks stay readable under every way of losing `count` of the units that store
     /// them.
-    fn survives(&self, blocks: &pb::Blocks, part: Part, count: u32) -> bool {
+    fn survives(&self, blocks: &pb::Blocks, part: FailureUnit, count: u32) -> bool {
         let parts =
             Vec::from_iter(blocks.blocks.iter().map(|block| part(self.disk(block))).collect::<BTreeSet<_>>());
         let mut losses = (0u32..1 << parts.len()).filter(|lost| lost.count_ones() <= count);
@@ -145,7 +145,7 @@ impl Rack {
 
     /// Returns the unit that counts as a drive, and the numbers of drive and host losses that a file should
     /// currently survive.
-    fn promise(&self) -> (Part, u32, u32) {
+    fn promise(&self) -> (FailureUnit, u32, u32) {
         let staying = || self.disks.iter().filter(|disk| disk.flags & flags::DECOMMISSIONED == 0);
         let drive = if staying().map(DEVICE).collect::<BTreeSet<_>>().len() > 1 { DEVICE } else { DISK };
         let wanted = self.losses.unwrap_or(if staying().map(drive).collect::<BTreeSet<_>>().len() < 4 {
@@ -153,7 +153,7 @@ impl Rack {
         } else {
             2
         });
-        let alive = |part: Part| self.alive().map(part).collect::<BTreeSet<_>>().len() as u32;
+        let alive = |part: FailureUnit| self.alive().map(part).collect::<BTreeSet<_>>().len() as u32;
         (drive, wanted.min(alive(drive) - 1), u32::from(alive(HOST) >= 3))
     }
 

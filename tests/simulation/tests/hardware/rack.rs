@@ -88,7 +88,7 @@ impl Rack {
             disk.key = KEY.to_vec().into();
         }
         if let Some(registry) = &self.registry {
-            return registry.borrow_mut().hear(&block_services);
+            return registry.borrow_mut().send_heartbeats(&block_services);
         }
         eggs_shuckle_core::drives::arrange(&mut block_services, &BTreeMap::new());
         let layouts = Some(Hardware::new(&block_services, self.losses).layouts());

@@ -49,7 +49,7 @@ impl Registry {
     }
 
     /// Sends the heartbeats of all hosts, and returns the map. A disk with the flag LOST reports a problem.
-    pub fn hear(&mut self, disks: &[pb::BlockServiceInfo]) -> pb::ClusterMapReply {
+    pub fn send_heartbeats(&mut self, disks: &[pb::BlockServiceInfo]) -> pb::ClusterMapReply {
         let mut hosts = BTreeMap::<&str, Vec<pb::BlockServiceReport>>::new();
         for disk in disks {
             let is_lost = disk.flags & flags::LOST != 0;

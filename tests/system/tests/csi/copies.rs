@@ -23,13 +23,13 @@ fn read(driver: &Driver, volume: &pb::Volume, file: &str) -> Vec<u8> {
     driver.user_of(volume).ok(&format!("cat {at} {}/{file}", source.path)).stdout
 }
 
-fn pins(driver: &Driver) -> Vec<String> {
+fn snapshot_names(driver: &Driver) -> Vec<String> {
     let snapshots = driver.runtime.block_on(driver.client.snapshots()).unwrap();
     snapshots.into_iter().map(|snapshot| snapshot.name).collect()
 }
 
 #[test]
-fn copies_move_no_bytes_and_snapshots_outlive_their_volume() {
+fn copies_share_data_and_snapshots_outlive_their_volume() {
     let mut driver = Driver::start();
     let large = bytes(LARGE_BYTES, 1);
     let a = driver.create("a", 8 * MIB);
@@ -79,16 +79,16 @@ fn copies_move_no_bytes_and_snapshots_outlive_their_volume() {
         assert_eq!(read(&driver, volume, "small"), b"before", "{volume:?}");
         assert!(read(&driver, volume, "below/large") == large, "{volume:?}");
     }
-    assert_eq!(pins(&driver), ["csi-s"], "the view keeps its snapshot");
+    assert_eq!(snapshot_names(&driver), ["csi-s"], "the view keeps its snapshot");
     driver.delete(&view.volume_id).unwrap();
     driver.until_records(&["volume:a", "volume:clone", "volume:read-only", "volume:restored"]);
-    assert!(pins(&driver).is_empty());
+    assert!(snapshot_names(&driver).is_empty());
 
-    an_existing_directory_is_a_source(&driver);
+    assert_existing_directory_can_be_a_source(&driver);
     driver.stop();
 }
 
-fn an_existing_directory_is_a_source(driver: &Driver) {
+fn assert_existing_directory_can_be_a_source(driver: &Driver) {
     driver.put("/data/models/weights", b"existing");
     let snapshot = driver.snapshot("models", "/data/models");
     for (name, id) in [("of-path", "/data/models"), ("of-snapshot", snapshot.as_str())] {

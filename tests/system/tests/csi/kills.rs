@@ -24,7 +24,7 @@ fn cut_off(driver: &mut Driver, request: &pb::CreateVolumeRequest) {
 }
 
 #[test]
-fn work_that_a_kill_cuts_off_is_finished_and_deletes_nothing_else() {
+fn interrupted_operations_finish_without_deleting_unrelated_data() {
     let mut driver = Driver::start();
     let ctl = driver.up.ctl();
     driver.create("a", MIB);

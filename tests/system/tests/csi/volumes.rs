@@ -27,7 +27,7 @@ fn validation(id: &str, mode: Mode) -> pb::ValidateVolumeCapabilitiesRequest {
 }
 
 #[test]
-fn a_claim_is_a_directory_with_a_quota_and_a_login_of_its_own() {
+fn claim_gets_own_directory_quota_and_login() {
     let mut driver = Driver::start();
     let parameters =
         HashMap::from([("mode", "2770"), ("gid", "100")].map(|(key, value)| (key.into(), value.into())));
@@ -77,13 +77,13 @@ fn a_claim_is_a_directory_with_a_quota_and_a_login_of_its_own() {
     assert_eq!(driver.users(), ["csi-b"]);
     assert_eq!(driver.api.names(), ["eggsfs-b"]);
 
-    wrong_requests_make_nothing(&driver);
-    names_of_others_are_not_taken(&driver);
+    assert_invalid_requests_create_nothing(&driver);
+    assert_existing_names_are_not_reused(&driver);
     operators_need_no_sidecars(&driver);
     driver.stop();
 }
 
-fn wrong_requests_make_nothing(driver: &Driver) {
+fn assert_invalid_requests_create_nothing(driver: &Driver) {
     let unknown = HashMap::from([("replicas".to_owned(), "3".to_owned())]);
     let smaller = claim("c", 1).capacity_range;
     for (request, code, word) in [
@@ -138,7 +138,7 @@ fn wrong_requests_make_nothing(driver: &Driver) {
     driver.until_records(&["volume:b"]);
 }
 
-fn names_of_others_are_not_taken(driver: &Driver) {
+fn assert_existing_names_are_not_reused(driver: &Driver) {
     driver.put("/volumes/directory/file", b"theirs");
     driver.up.ctl().add_user("csi-user", "reader");
     driver.api.set_secret("eggsfs-secret", Some(json!({"metadata": {"name": "eggsfs-secret"}})));
@@ -183,7 +183,7 @@ fn operators_need_no_sidecars(driver: &Driver) {
 }
 
 #[test]
-fn a_class_limits_history_and_any_mode_that_writes_counts() {
+fn storage_class_limits_history_and_any_write_mode_makes_volume_writable() {
     let mut driver = Driver::start();
     let parameters =
         HashMap::from([("history", "3Mi"), ("keep", "2d")].map(|(key, value)| (key.into(), value.into())));

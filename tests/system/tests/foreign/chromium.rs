@@ -37,6 +37,6 @@ fn a_lost_disk_and_its_repair_are_shown() {
 }
 
 #[test]
-fn a_member_gets_through_the_day_without_a_terminal() {
+fn member_can_do_everyday_tasks_in_the_dashboard() {
     drive("member.mjs");
 }

@@ -134,7 +134,7 @@ fn completed(shell: &str, home: &Path, address: SocketAddr, line: &str) -> Strin
 }
 
 #[test]
-fn shells_complete_names_and_words() {
+fn shells_complete_paths_commands_and_options() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     up.ctl().ok("mkdir -p /data/below /data/other");
@@ -155,7 +155,7 @@ fn shells_complete_names_and_words() {
 }
 
 #[test]
-fn a_shell_never_waits_long() {
+fn completion_returns_quickly_when_cluster_is_unreachable() {
     binary("eggsctl");
     // Use one port that listens but never replies, and one with no listener.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -23,7 +23,7 @@ fn blocks_are_made_and_rebuilt() {
 /// Emulates a processor from 2008.
 #[cfg(target_arch = "x86_64")]
 #[test]
-fn so_they_are_on_an_old_processor() {
+fn erasure_coding_works_on_an_old_processor() {
     let mut emulated = std::process::Command::new("qemu-x86_64");
     emulated.args(["-cpu", "Nehalem"]).arg(std::env::current_exe().unwrap());
     let test = "foreign::old_processor::blocks_are_made_and_rebuilt";

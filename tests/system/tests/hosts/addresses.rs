@@ -10,7 +10,7 @@ fn assert_file_intact(ctl: &Ctl) {
 }
 
 #[test]
-fn all_hosts_move_at_once_and_then_one_after_the_other() {
+fn hosts_change_addresses_together_and_then_one_by_one() {
     seed();
     let folder = scratch();
     let mut hosts = Hosts::start(folder.path(), HostsConfig::new(3));

@@ -37,7 +37,7 @@ pub(crate) fn ask_at(shard: SocketAddr, cluster: &[u8], time: Duration) -> pb::S
 }
 
 #[test]
-fn time_that_an_old_program_has_moved_is_said_and_hinders_nobody() {
+fn clock_skew_from_old_program_is_reported_and_harmless() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let runtime = runtime();

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use eggs_client::{Replace, SmallFile, Snapshot};
 use eggs_proto::Time;
-use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::limits::LEVEL_0_4_0;
 use eggs_tests::{Ctl, Up, blocks, bytes, now, runtime, scratch, until, until_level, until_upgraded};
 use serde_json::Value;
 
@@ -27,7 +27,7 @@ fn dead(ctl: &Ctl, directory: &str) -> Vec<String> {
 }
 
 #[test]
-fn what_no_policy_keeps_goes_and_its_blocks_leave_the_disks() {
+fn unretained_files_are_collected_and_their_blocks_erased() {
     let folder = scratch();
     let up = Up::start_to_collect(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -61,10 +61,10 @@ fn what_no_policy_keeps_goes_and_its_blocks_leave_the_disks() {
 }
 
 #[test]
-fn versions_outlast_keep_until_noncurrent_ends_them() {
+fn versions_outlive_keep_until_noncurrent_expires() {
     let folder = scratch();
     let up = Up::start_to_collect(&folder.path().join("data"));
-    runtime().block_on(async { until_level(&up.client().await, LEVEL_NEEDS).await });
+    runtime().block_on(async { until_level(&up.client().await, LEVEL_0_4_0).await });
     let ctl = up.ctl();
     ctl.ok("mkdir -p /b/sub /b/removed");
     let set = ctl.ok("policy set /b noncurrent=all").text();
@@ -100,7 +100,7 @@ fn versions_outlast_keep_until_noncurrent_ends_them() {
 }
 
 #[test]
-fn a_snapshot_keeps_what_was_there_until_it_is_removed() {
+fn snapshot_retains_its_files_until_it_is_removed() {
     let folder = scratch();
     let up = Up::start_to_collect(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -152,7 +152,7 @@ fn start_to_watch(data: &std::path::Path) -> Up {
 
 /// The collector processes 512 directories of a host at a time.
 #[test]
-fn what_is_due_is_counted_in_all_directories() {
+fn due_names_are_counted_across_all_directories() {
     const DIRECTORIES: usize = 600;
     const FILES: usize = 60;
     let folder = scratch();
@@ -238,7 +238,7 @@ fn a_pause_stops_collection_in_the_middle_of_a_directory() {
 }
 
 #[test]
-fn a_policy_that_keeps_less_waits_for_a_day_and_collection_can_be_paused() {
+fn shorter_retention_waits_a_day_and_collection_can_be_paused() {
     let folder = scratch();
     let up = Up::start_to_collect(&folder.path().join("data"));
     let ctl = up.ctl().with_secret(up.data().join("secret"));
@@ -292,7 +292,7 @@ fn a_policy_that_keeps_less_waits_for_a_day_and_collection_can_be_paused() {
 }
 
 #[test]
-fn a_snapshot_is_of_the_directory_that_was_there_and_can_be_removed_without_it() {
+fn snapshot_refers_to_original_directory_and_is_removable_after_its_deletion() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -323,7 +323,7 @@ fn a_snapshot_is_of_the_directory_that_was_there_and_can_be_removed_without_it()
 /// Entries that were deleted before a tree was removed, and have been collected, do not count as missing from
 /// that tree.
 #[test]
-fn only_what_a_removal_took_can_be_missing_from_an_undelete() {
+fn undelete_reports_only_entries_of_the_removal_as_missing() {
     let folder = scratch();
     let up = Up::start_to_collect(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -461,7 +461,7 @@ fn a_deleted_directory_with_snapshots_is_found_by_its_path() {
 /// The dry run and `stat` account for everything that the collector considers, not only the directory's
 /// policy.
 #[test]
-fn what_is_read_or_has_an_older_name_is_not_called_due() {
+fn files_being_read_or_with_older_names_are_not_due() {
     let folder = scratch();
     let up = Up::start_to_collect(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -494,7 +494,7 @@ fn what_is_read_or_has_an_older_name_is_not_called_due() {
 
 /// Losing an old version of one name does not hide the rest of the tree.
 #[test]
-fn a_former_tree_is_read_without_the_versions_that_are_gone() {
+fn past_tree_is_readable_except_for_collected_versions() {
     let folder = scratch();
     let up = Up::start_to_collect(&folder.path().join("data"));
     let ctl = up.ctl().with_secret(up.data().join("secret")).in_folder(folder.path());

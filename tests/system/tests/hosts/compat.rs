@@ -35,7 +35,7 @@ fn offered() -> Facts {
 }
 
 #[test]
-fn commands_options_and_defaults_are_still_there() {
+fn released_commands_options_and_defaults_still_exist() {
     if let Ok(release) = std::env::var("EGGS_COMPAT_RECORD") {
         offered().write(&promised_by(&release));
     }

@@ -245,7 +245,7 @@ async fn settled(client: &Client) {
 }
 
 #[test]
-fn kills_lose_nothing() {
+fn kills_lose_no_acknowledged_operations() {
     seed();
     let folder = scratch();
     let data = folder.path().join("data");
@@ -310,7 +310,7 @@ fn kills_lose_nothing() {
 }
 
 #[test]
-fn a_put_cut_off_has_no_name() {
+fn interrupted_put_leaves_no_partial_file() {
     let mut chance = rng("puts");
     let folder = scratch();
     let data = folder.path().join("data");

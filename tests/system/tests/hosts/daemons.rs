@@ -132,7 +132,7 @@ fn done(runtime: &tokio::runtime::Runtime, client: &Client) -> usize {
 }
 
 #[test]
-fn all_at_once_die_and_come_back_in_any_order() {
+fn all_daemons_are_killed_and_restart_in_any_order() {
     let folder = scratch();
     let mut daemons = Daemons::start(folder.path());
     let ctl = daemons.ctl();
@@ -160,7 +160,7 @@ fn all_at_once_die_and_come_back_in_any_order() {
 }
 
 #[test]
-fn help_names_every_key() {
+fn help_lists_every_setting() {
     let common = ["config", "log", "log-format", "listen"];
     let member = ["advertise", "shuckle", "secret-file"];
     let replica = ["data", "host", "read-lease", "snapshot-rate"];
@@ -217,7 +217,7 @@ fn shuckle(command: &mut Command) -> (Process, std::net::SocketAddr) {
 }
 
 #[test]
-fn flags_win_over_environment_over_file() {
+fn flags_override_environment_which_overrides_file() {
     let folder = scratch();
     let path = |name: &str| folder.path().join(name);
     let config = path("shuckle.toml");
@@ -295,7 +295,7 @@ fn refused(name: &str, shuckle: &str, secret: &Path, options: &[&str], words: &[
 
 /// The storage engine, for example, uses a different logging mechanism from the daemons.
 #[test]
-fn what_libraries_log_is_logged() {
+fn library_log_messages_reach_the_log() {
     let folder = scratch();
     let mut command = program("eggs-shuckle");
     command.args(["--listen", "127.0.0.1:0", "--log", "sled=trace", "--log-format", "json", "--data"]);
@@ -304,7 +304,7 @@ fn what_libraries_log_is_logged() {
 }
 
 #[test]
-fn what_belongs_to_another_cluster_is_refused() {
+fn data_of_another_cluster_is_refused() {
     let folder = scratch();
     let ours = folder.path().join("ours");
     let theirs = folder.path().join("theirs");
@@ -356,7 +356,7 @@ fn what_belongs_to_another_cluster_is_refused() {
 }
 
 #[test]
-fn nothing_empty_takes_the_place_of_the_only_replica() {
+fn empty_store_never_replaces_the_only_replica() {
     let folder = scratch();
     let mut daemons = Daemons::start(folder.path());
     daemons.ctl().ok("mkdir -p /a/b");
@@ -380,7 +380,7 @@ fn nothing_empty_takes_the_place_of_the_only_replica() {
 }
 
 #[test]
-fn a_host_that_is_away_for_long() {
+fn commands_time_out_while_daemons_are_offline() {
     let folder = scratch();
     let mut daemons = Daemons::start(folder.path());
     let ctl = daemons.ctl();
@@ -441,7 +441,7 @@ fn start_script(script: &Script<'_>, hosts: u16) -> u16 {
 }
 
 #[test]
-fn the_script_for_a_local_cluster() {
+fn cluster_script_runs_one_host() {
     let folder = scratch();
     let script = Script(folder.path());
     assert_eq!(script.run("status", &[]).code(1).text().matches("does not run").count(), 5);
@@ -457,7 +457,7 @@ fn the_script_for_a_local_cluster() {
 }
 
 #[test]
-fn the_script_for_three_hosts() {
+fn cluster_script_runs_three_hosts() {
     let folder = scratch();
     let script = Script(folder.path());
     let port = start_script(&script, 3);

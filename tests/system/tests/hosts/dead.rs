@@ -68,7 +68,7 @@ async fn cycle_deletions(client: Client, n: usize, done: Arc<AtomicBool>, rounds
 
 /// The coordinator and the shards are killed repeatedly. Clients must notice nothing except delays.
 #[test]
-fn whoever_is_killed_each_undelete_and_purge_happens_once() {
+fn undeletes_and_purges_happen_once_despite_daemon_kills() {
     println!("seed {}", seed());
     let folder = scratch();
     let mut daemons = Daemons::start(folder.path());

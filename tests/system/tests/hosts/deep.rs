@@ -116,7 +116,7 @@ fn every_command_walks_a_tree_deeper_than_paths() {
 }
 
 #[test]
-fn local_trees_go_in_and_come_back() {
+fn deep_local_trees_survive_put_and_get() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let [local, back] = ["local", "back"].map(|name| LocalDeepTree(folder.path().join(name)));

@@ -55,7 +55,7 @@ fn wait_for_lost(up: &Up, expected: &[&str]) {
 }
 
 #[test]
-fn two_disks_vanish_while_it_runs() {
+fn two_disks_vanish_while_the_cluster_runs() {
     let folder = scratch();
     let source = local_tree(folder.path());
     let up = Up::start(&folder.path().join("data"));
@@ -88,7 +88,7 @@ fn two_disks_vanish_while_it_runs() {
 }
 
 #[test]
-fn two_disks_vanish_while_it_is_down_and_come_back() {
+fn two_disks_vanish_while_the_cluster_is_down_and_return() {
     let folder = scratch();
     let source = local_tree(folder.path());
     let data = folder.path().join("data");
@@ -116,7 +116,7 @@ fn two_disks_vanish_while_it_is_down_and_come_back() {
 }
 
 #[test]
-fn three_disks_are_too_many_and_it_says_so() {
+fn losing_three_disks_is_reported_as_data_loss() {
     let folder = scratch();
     let up = Up::start_with(&folder.path().join("data"), &["--disks", "6"]);
     let ctl = up.ctl();
@@ -331,7 +331,7 @@ impl Drop for SmallTmpfs {
 }
 
 #[test]
-fn a_full_disk_is_passed_by() {
+fn full_disk_is_skipped_for_new_blocks() {
     const ROOM: u64 = 96 << 20;
     let folder = scratch();
     let data = folder.path().join("data");

@@ -73,7 +73,7 @@ fn holders(ctl: &Ctl, file: &str) -> Vec<PathBuf> {
 }
 
 #[test]
-fn real_faults_are_named_and_nothing_else() {
+fn doctor_reports_real_faults_and_nothing_else() {
     let folder = scratch();
     let path = |name: &str| folder.path().join(name).display().to_string();
     let _small = SlowDisk::mount(&folder.path().join("small"), 64 << 20);

@@ -35,7 +35,7 @@ const DISKS: usize = 4;
 type Acknowledged = Arc<Mutex<BTreeMap<String, (usize, u64)>>>;
 
 #[test]
-fn what_was_acknowledged_outlives_kills_lost_disks_and_flipped_bits() {
+fn acknowledged_files_survive_kills_lost_disks_and_flipped_bits() {
     let rounds = rounds(ROUNDS);
     println!("seed {}", seed());
     let folder = scratch();

@@ -99,7 +99,7 @@ fn until_full<R>(call: impl Fn(u64) -> R, is_full: impl Fn(&R) -> bool) -> (u64,
 
 /// Simulates a lost reply, with the disk filling up before the retry.
 #[test]
-fn what_was_done_is_answered_the_same_from_a_full_disk() {
+fn retry_gets_the_same_reply_when_the_disk_is_full() {
     let folder = scratch();
     let disk = folder.path().join("disk");
     let mounted = SlowDisk::mount(&disk, 1 << 30);
@@ -128,7 +128,7 @@ fn what_was_done_is_answered_the_same_from_a_full_disk() {
 }
 
 #[test]
-fn a_mkdir_cut_off_is_carried_on_and_answered_once() {
+fn interrupted_mkdir_completes_exactly_once() {
     let folder = scratch();
     let data = folder.path().join("data");
     let mut up = Up::start(&data);
@@ -207,7 +207,7 @@ fn a_write_to_a_shard_happens_once() {
 }
 
 #[test]
-fn a_directory_that_a_shard_makes_alone_is_made_once() {
+fn shard_local_mkdir_happens_once() {
     let folder = scratch();
     let data = folder.path().join("data");
     let mut up = Up::start(&data);

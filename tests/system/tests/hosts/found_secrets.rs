@@ -5,7 +5,7 @@ use std::fs;
 use eggs_tests::{Daemons, Home, Up, remove_folder, scratch};
 
 #[test]
-fn having_tried_up_changes_no_answer_of_another_cluster() {
+fn local_up_cluster_does_not_affect_commands_for_another_cluster() {
     let folder = scratch();
     let daemons = Daemons::start(folder.path());
     let ctl = daemons.ctl();

@@ -104,7 +104,7 @@ fn traffic_events_and_the_audit_log_are_recorded_and_survive_a_kill() {
 }
 
 #[test]
-fn another_leader_goes_on_with_the_history() {
+fn new_registry_leader_continues_the_history() {
     let folder = scratch();
     let runtime = runtime();
     let mut hosts = Hosts::start(folder.path(), HostsConfig::new(3));

@@ -516,7 +516,7 @@ fn idlers(address: SocketAddr) -> Vec<TcpStream> {
 }
 
 #[test]
-fn on_the_port_of_a_cluster_in_one_process() {
+fn single_process_cluster_survives_hostile_input() {
     seed();
     let folder = scratch();
     let mut up = Up::start(&folder.path().join("data"));
@@ -558,7 +558,7 @@ fn on_the_port_of_a_cluster_in_one_process() {
 }
 
 #[test]
-fn on_every_port_of_the_daemons() {
+fn every_daemon_survives_hostile_input() {
     seed();
     let folder = scratch();
     let mut daemons = Daemons::start(folder.path());
@@ -584,9 +584,7 @@ fn on_every_port_of_the_daemons() {
                     throw_bodies(*target, path);
                 }
                 throw_requests(*target, paths, known, 300);
-                if *name != "blockd" {
-                    throw_streams(*target, known, 100);
-                }
+                throw_streams(*target, known, 100);
             });
         }
     });

@@ -38,7 +38,7 @@ impl Drop for UndrainedCommand {
 }
 
 #[test]
-fn a_signal_ends_a_command_whose_reader_stands_still() {
+fn signal_ends_a_command_blocked_on_output() {
     let folder = scratch();
     let tree = folder.path().join("tree");
     fs::create_dir(&tree).unwrap();
@@ -64,7 +64,7 @@ fn a_signal_ends_a_command_whose_reader_stands_still() {
 }
 
 #[test]
-fn a_signal_ends_a_command_that_asks() {
+fn signal_ends_a_command_waiting_at_a_prompt() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();

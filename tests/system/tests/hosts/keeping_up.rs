@@ -76,7 +76,7 @@ async fn fill(client: &Client, path: &str, files: u64) {
 /// `versions=0` makes everything deleted due immediately. If a visit leaves something in a directory, the
 /// next visit is a day later.
 #[test]
-fn a_deleted_tree_goes_in_one_visit() {
+fn deleted_tree_is_collected_in_one_visit() {
     const LEVELS: usize = 60;
     let folder = scratch();
     let up = Up::start_to_collect_after(&folder.path().join("data"), GRACE);
@@ -112,7 +112,7 @@ fn a_deleted_tree_goes_in_one_visit() {
 
 /// The cost of collecting a name is mostly its share of a consensus command.
 #[test]
-fn a_directory_takes_one_command_and_a_large_one_takes_long_steps() {
+fn collection_uses_one_command_per_directory_and_batches_large_ones() {
     const DIRECTORIES: u64 = 200;
     const LARGE: u64 = 10_000;
     let folder = scratch();
@@ -141,7 +141,7 @@ fn a_directory_takes_one_command_and_a_large_one_takes_long_steps() {
 
 /// The collector removes nothing while it cannot ask the coordinator for its transactions.
 #[test]
-fn health_says_when_collection_is_behind() {
+fn health_reports_when_collection_is_behind() {
     const BEHIND: &str = "behind: `eggsctl gc status` shows";
     let folder = scratch();
     let mut daemons = Daemons::start(folder.path());
@@ -166,7 +166,7 @@ fn health_says_when_collection_is_behind() {
 
 /// JA-15
 #[test]
-fn three_janitors_collect_a_share_each_and_take_over_that_of_a_dead_one() {
+fn three_janitors_share_collection_and_take_over_from_a_dead_one() {
     const JANITORS: [&str; 3] = ["janitor-a", "janitor-b", "janitor-c"];
     const DIRECTORIES: u64 = 24;
     const FILES: u64 = 5;
@@ -286,7 +286,7 @@ fn writer(kind: &str, up: &Up, folder: &Path) -> Box<dyn Fn() -> u64 + Send> {
 
 #[test]
 #[ignore = "takes twenty minutes"]
-fn what_is_due_stays_bounded_beside_a_steady_writer() {
+fn collection_backlog_stays_bounded_under_a_steady_writer() {
     const SAMPLE: Duration = Duration::from_secs(30);
     /// The collector works as hard as it can when it is 90 s late. No name may wait for longer than this many
     /// samples.
@@ -359,7 +359,7 @@ fn cpu_seconds(process: u32) -> [f64; 2] {
 
 #[test]
 #[ignore = "measures"]
-fn a_collected_name_costs_about_twice_a_removed_one() {
+fn collecting_a_name_costs_about_twice_as_much_as_removing_it() {
     /// Changes are written to sled within seconds.
     const SETTLED: Duration = Duration::from_secs(8);
     let folder = scratch();

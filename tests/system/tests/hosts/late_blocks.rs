@@ -73,7 +73,7 @@ async fn disks_at(client: &Client, address: &str) -> BTreeSet<u64> {
 }
 
 #[test]
-fn a_frozen_host_is_waited_for_once_and_gets_blocks_again_afterwards() {
+fn frozen_host_delays_one_write_and_is_used_again_later() {
     seed();
     let folder = scratch();
     let runtime = runtime();
@@ -102,7 +102,7 @@ fn a_frozen_host_is_waited_for_once_and_gets_blocks_again_afterwards() {
 
 /// The host still reports to the registry, so the shards keep placing blocks there.
 #[test]
-fn a_client_that_never_reaches_a_host_tries_it_once() {
+fn client_tries_an_unreachable_host_only_once() {
     seed();
     let folder = scratch();
     let runtime = runtime();

@@ -70,7 +70,7 @@ fn is_taken(ctl: &Ctl, words: &str) {
 }
 
 #[test]
-fn a_counter_under_a_lock_loses_nothing() {
+fn counter_under_a_lock_loses_no_increments() {
     let folder = scratch();
     let rounds = rounds(3);
     let up = Up::start(&folder.path().join("data"));
@@ -124,7 +124,7 @@ fn slots_shared_locks_exit_codes_and_terminals() {
 }
 
 #[test]
-fn holders_that_die_or_stand_still_lose_their_locks() {
+fn dead_or_stalled_holders_lose_their_locks() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -148,7 +148,7 @@ fn holders_that_die_or_stand_still_lose_their_locks() {
 }
 
 #[test]
-fn an_outage_ends_commands_and_costs_no_lock() {
+fn outage_ends_commands_but_loses_no_locks() {
     let folder = scratch();
     let runtime = runtime();
     let mut hosts = Hosts::start(folder.path(), HostsConfig::new(3));
@@ -212,7 +212,7 @@ fn keys_are_set_compared_watched_and_expire() {
 }
 
 #[test]
-fn a_fence_holds_only_while_its_guard_lives() {
+fn fence_is_valid_only_while_its_guard_lives() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     runtime().block_on(async {

@@ -236,7 +236,7 @@ fn restripe_keeps_copies_shared_and_holes_empty() {
 }
 
 #[test]
-fn a_version_that_keeps_too_much_alive_is_restriped() {
+fn version_that_retains_too_much_shared_data_is_restriped() {
     // A writer would copy a smaller amount itself, instead of sharing it.
     const LEFT: usize = 17 * MIB;
     let mut cluster = Cluster::start();
@@ -258,7 +258,7 @@ fn a_version_that_keeps_too_much_alive_is_restriped() {
 }
 
 #[test]
-fn a_chain_across_shards_ends_with_its_last_file() {
+fn cross_shard_sharing_chain_is_freed_with_its_last_file() {
     let mut cluster = Cluster::start();
     cluster.put("/a/f", bytes(4 * MIB, 0));
     for n in 0..60 {
@@ -272,7 +272,7 @@ fn a_chain_across_shards_ends_with_its_last_file() {
 }
 
 #[test]
-fn the_borrowers_of_a_lost_span_are_named() {
+fn files_sharing_a_lost_span_are_reported() {
     let mut cluster = Cluster::start();
     cluster.ctl.ok("policy set / span=4K:inline,64M:mirror2");
     cluster.put("/a/source", bytes(2 * MIB, 1));

@@ -98,7 +98,7 @@ fn room(disk: &Path) -> u64 {
 }
 
 #[test]
-fn disks_end_as_full_as_what_is_kept_needs() {
+fn disk_usage_matches_the_retained_data() {
     let run = Duration::from_secs(sized("EGGS_TEST_SECONDS", 60));
     let saves = SAVES_MAX.min(run.as_secs() * SAVES_PER_SECOND_MAX) as u32;
     // Even in a short run, the first versions must be overdue by the end.

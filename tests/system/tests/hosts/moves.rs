@@ -51,13 +51,13 @@ async fn move_to_and_fro(client: Client, base: &'static str, thing: &'static str
 
 /// Directories of the root are on different shards.
 #[test]
-fn nothing_is_ever_in_two_places() {
+fn moves_across_shards_are_atomic() {
     moves_are_whole("");
 }
 
 /// The shard moves files by itself, and the coordinator moves directories.
 #[test]
-fn nothing_is_ever_in_two_places_of_one_shard() {
+fn moves_within_one_shard_are_atomic() {
     moves_are_whole("/tree");
 }
 

@@ -177,7 +177,7 @@ async fn settled(client: &Client) {
 }
 
 #[test]
-fn after_a_kill() {
+fn state_is_rebuilt_after_a_kill() {
     rebuilt(
         true,
         &[
@@ -191,7 +191,7 @@ fn after_a_kill() {
 }
 
 #[test]
-fn after_an_orderly_stop() {
+fn state_is_rebuilt_after_a_clean_stop() {
     rebuilt(
         false,
         &[
@@ -207,7 +207,7 @@ fn after_an_orderly_stop() {
 }
 
 #[test]
-fn from_a_snapshot_and_the_log_after_it() {
+fn state_is_rebuilt_from_a_snapshot_and_the_later_log() {
     seed();
     let folder = scratch();
     let data = folder.path().join("data");

@@ -58,7 +58,7 @@ fn purges_wait_for_fsck(hosts: &Hosts) -> Process {
 }
 
 #[test]
-fn the_last_host_continues_alone_and_takes_others_in() {
+fn last_host_recovers_alone_and_others_rejoin() {
     seed();
     let folder = scratch();
     let mut hosts = Hosts::start(folder.path(), HostsConfig::new(3));

@@ -137,7 +137,7 @@ fn check(page: &str, now: &str) {
 }
 
 #[test]
-fn commands_and_settings_are_as_the_page_says() {
+fn command_reference_is_up_to_date() {
     check("docs/reference/commands.md", &reference());
 }
 
@@ -209,7 +209,7 @@ fn client_metrics() -> String {
 }
 
 #[test]
-fn metrics_are_as_the_page_says() {
+fn metrics_reference_is_up_to_date() {
     check("docs/reference/metrics.md", &metrics());
 }
 

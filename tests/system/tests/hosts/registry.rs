@@ -47,7 +47,7 @@ async fn as_a_mount(client: Client, number: u32, after: Duration) {
 
 /// RG-32. `EGGS_TEST_CLIENTS` and `EGGS_TEST_SECONDS` scale the test up.
 #[test]
-fn many_clients_of_a_busy_cluster_cost_few_maps() {
+fn many_clients_cause_few_cluster_map_builds() {
     let count = sized("EGGS_TEST_CLIENTS", 100);
     let seconds = sized("EGGS_TEST_SECONDS", 10);
     eggs_daemon::descriptors::raise_limit();
@@ -132,7 +132,7 @@ fn losing_port(to: SocketAddr, mark: &'static [u8]) -> (SocketAddr, Arc<AtomicBo
 
 /// RG-31.
 #[test]
-fn a_snapshot_is_removed_although_the_answer_is_lost() {
+fn snapshot_removal_succeeds_when_the_reply_is_lost() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     up.ctl().ok("snapshot create before-lunch /");
@@ -160,7 +160,7 @@ fn bytes_of_blocks(disks: &[pb::BlockServiceInfo]) -> u64 {
 }
 
 #[test]
-fn a_lost_disk_keeps_its_used_space_and_says_when_its_repair_begins() {
+fn lost_disk_keeps_its_used_space_and_reports_when_repair_begins() {
     let folder = scratch();
     let data = folder.path().join("data");
     let up = Up::start(&data);

@@ -112,7 +112,7 @@ impl Cluster {
 }
 
 #[test]
-fn disks_that_are_lost_are_repaired_and_as_many_may_go_again() {
+fn repair_of_lost_disks_restores_full_redundancy() {
     let cluster = Cluster::start(&[&["--disks", "11"], &EAGER[..]].concat());
     for (round, lost) in [&["03"][..], &["05", "06"], &["00", "10"]].into_iter().enumerate() {
         for disk in lost {
@@ -185,7 +185,7 @@ fn a_lost_disk_is_replaced_and_forgotten() {
 }
 
 #[test]
-fn more_disks_than_may_be_given_up_are_waited_for() {
+fn disks_beyond_lost_max_are_not_written_off() {
     let mut cluster = Cluster::start(&[&["--disks", "10", "--lost-max", "1"], &EAGER[..]].concat());
     for disk in ["01", "02"] {
         fs::rename(cluster.disk(disk), cluster.folder.path().join(disk)).unwrap();
@@ -200,7 +200,7 @@ fn more_disks_than_may_be_given_up_are_waited_for() {
         &["--yes"],
     );
     cluster.check("back");
-    cluster.up.process().is_running();
+    assert!(cluster.up.process().is_running());
     cluster.up.stop();
 }
 
@@ -221,7 +221,7 @@ fn a_drained_disk_is_emptied_and_can_come_back() {
 }
 
 #[test]
-fn a_kill_in_mid_repair_loses_nothing_and_it_goes_on() {
+fn repair_resumes_after_a_kill_without_data_loss() {
     let slow = [&["--disks", "9", "--repair-rate", "1"], &EAGER[..]].concat();
     let mut cluster = Cluster::start(&slow);
     remove_folder(cluster.disk("02"));
@@ -248,7 +248,7 @@ fn a_kill_in_mid_repair_loses_nothing_and_it_goes_on() {
 }
 
 #[test]
-fn of_two_janitors_the_second_takes_over() {
+fn second_janitor_takes_over_a_repair() {
     let folder = scratch();
     let source = local_tree(folder.path());
     let mut daemons = Daemons::start(&folder.path().join("cluster"));
@@ -279,7 +279,7 @@ fn of_two_janitors_the_second_takes_over() {
 }
 
 #[test]
-fn a_host_that_is_gone_with_all_its_disks_is_repaired_unasked() {
+fn lost_host_is_repaired_automatically() {
     let folder = scratch();
     let source = local_tree(folder.path());
     let mut daemons = Daemons::start(&folder.path().join("cluster"));
@@ -326,7 +326,7 @@ fn a_host_that_is_gone_with_all_its_disks_is_repaired_unasked() {
 }
 
 #[test]
-fn scrub_finds_what_nobody_reads_and_it_is_repaired() {
+fn scrub_finds_and_repairs_damage_in_unread_blocks() {
     let cluster = Cluster::start(&[&["--scrub-period", "10s"], &EAGER[..]].concat());
     cluster.damage("03", 40 << 10);
     let metric = |name: &str| cluster.metric(name);
@@ -350,7 +350,7 @@ fn scrub_finds_what_nobody_reads_and_it_is_repaired() {
 }
 
 #[test]
-fn what_damage_has_taken_is_called_lost() {
+fn unrecoverable_damage_is_reported_as_lost_spans() {
     let mut cluster = Cluster::start(&[&["--disks", "6", "--scrub-period", "10s"], &EAGER[..]].concat());
     for disk in ["01", "02", "03", "04"] {
         cluster.damage(disk, 8 << 10);
@@ -405,7 +405,7 @@ fn lost_spans_are_counted_once_whichever_disks_they_were_on() {
 }
 
 #[test]
-fn what_there_is_no_room_for_does_not_hold_up_the_rest() {
+fn repairs_without_space_do_not_block_other_repairs() {
     let folder = scratch();
     let source = folder.path().join("source");
     fs::create_dir_all(&source).unwrap();
@@ -443,7 +443,7 @@ fn what_there_is_no_room_for_does_not_hold_up_the_rest() {
 }
 
 #[test]
-fn files_are_stored_anew_as_the_policy_has_it() {
+fn restripe_rewrites_files_to_match_the_policy() {
     let cluster = Cluster::start(&EAGER);
     let before = cluster.ctl().ok("stat --json /data/3500000-0").json();
     let rules = [(4096, 0, 0), (64 << 20, 2, 1)];

@@ -78,7 +78,7 @@ fn each_host_is_killed_under_load() {
 }
 
 #[test]
-fn a_host_with_empty_directories_comes_back_as_another_and_is_healed() {
+fn wiped_host_rejoins_with_new_store_ids_and_is_repaired() {
     seed();
     let folder = scratch();
     let mut hosts = Hosts::start(folder.path(), HostsConfig::new(3));
@@ -123,7 +123,7 @@ fn damage(log: &Path) {
 }
 
 #[test]
-fn a_damaged_log_is_put_aside_and_healed() {
+fn damaged_log_is_set_aside_and_rebuilt() {
     seed();
     let folder = scratch();
     let mut hosts = Hosts::start(folder.path(), HostsConfig::new(3));
@@ -153,7 +153,7 @@ fn a_damaged_log_is_put_aside_and_healed() {
 
 /// When all hosts are damaged at the same time, each host's log may be the only copy.
 #[test]
-fn logs_that_are_damaged_on_all_hosts_are_left_as_they_are() {
+fn logs_damaged_on_all_hosts_are_left_untouched() {
     let folder = scratch();
     let mut hosts = Hosts::start(folder.path(), HostsConfig::new(3));
     let ctl = hosts.ctl();
@@ -206,7 +206,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[test]
-fn copies_doubles_and_strangers_are_refused() {
+fn copied_duplicate_and_foreign_stores_are_refused() {
     let folder = scratch();
     let mut hosts = Hosts::start(&folder.path().join("ours"), HostsConfig::new(3));
     let ctl = hosts.ctl();
@@ -248,7 +248,7 @@ fn copies_doubles_and_strangers_are_refused() {
 }
 
 #[test]
-fn without_a_majority_requests_fail_in_time_and_say_why() {
+fn requests_without_a_majority_time_out_and_name_the_missing_hosts() {
     let folder = scratch();
     let mut hosts = Hosts::start(folder.path(), HostsConfig::new(3));
     let ctl = hosts.ctl();
@@ -380,7 +380,7 @@ fn leader<T>(
 }
 
 #[test]
-fn a_repeated_call_has_its_first_answer_from_the_next_leader() {
+fn retried_call_gets_the_original_reply_from_the_next_leader() {
     let folder = scratch();
     let mut hosts = Hosts::start(folder.path(), HostsConfig::new(3));
     let ctl = hosts.ctl();

@@ -148,7 +148,7 @@ fn resumed_at(outcome: &Outcome) -> f64 {
 }
 
 #[test]
-fn a_put_goes_on_where_it_was_killed_or_told_to_end() {
+fn put_resumes_after_a_kill_or_interrupt() {
     let world = ResumeFixture::start();
     let contents = large(1);
     fs::write(world.path("big"), &contents).unwrap();
@@ -178,7 +178,7 @@ fn a_put_goes_on_where_it_was_killed_or_told_to_end() {
 }
 
 #[test]
-fn a_put_begins_again_when_its_source_has_changed_or_the_cluster_has_forgotten_it() {
+fn put_restarts_when_source_changed_or_pending_file_expired() {
     let world = ResumeFixture::start();
     let mut contents = large(2);
     fs::write(world.path("big"), &contents).unwrap();
@@ -207,7 +207,7 @@ fn a_put_begins_again_when_its_source_has_changed_or_the_cluster_has_forgotten_i
 }
 
 #[test]
-fn the_space_of_an_interrupted_put_can_be_given_back() {
+fn space_of_an_interrupted_put_can_be_freed() {
     let world = ResumeFixture::start();
     fs::write(world.path("big"), large(8)).unwrap();
     let mut put = world.send("put big /big");
@@ -221,7 +221,7 @@ fn the_space_of_an_interrupted_put_can_be_given_back() {
 }
 
 #[test]
-fn a_cp_goes_on_where_it_was_killed_or_told_to_end() {
+fn cp_resumes_after_a_kill_or_interrupt() {
     let world = ResumeFixture::without_sharing();
     let contents = large(10);
     fs::write(world.path("big"), &contents).unwrap();
@@ -265,7 +265,7 @@ fn a_cp_goes_on_where_it_was_killed_or_told_to_end() {
 }
 
 #[test]
-fn a_cp_begins_again_when_it_is_of_another_file_or_with_other_attributes() {
+fn cp_restarts_when_source_or_attributes_changed() {
     let world = ResumeFixture::without_sharing();
     let old = large(11);
     let new = large(12);
@@ -296,7 +296,7 @@ fn a_cp_begins_again_when_it_is_of_another_file_or_with_other_attributes() {
 }
 
 #[test]
-fn a_get_goes_on_where_it_was_killed() {
+fn get_resumes_after_a_kill() {
     let world = ResumeFixture::start();
     let contents = large(3);
     fs::write(world.path("big"), &contents).unwrap();
@@ -335,7 +335,7 @@ fn a_get_goes_on_where_it_was_killed() {
 }
 
 #[test]
-fn a_tree_is_as_it_should_be_after_a_second_run() {
+fn interrupted_tree_get_is_completed_by_a_second_run() {
     let world = ResumeFixture::start();
     let tree = world.path("tree");
     fs::create_dir_all(tree.join("below")).unwrap();
@@ -374,7 +374,7 @@ fn a_tree_is_as_it_should_be_after_a_second_run() {
 }
 
 #[test]
-fn a_sync_goes_on_both_ways() {
+fn sync_resumes_in_both_directions() {
     let world = ResumeFixture::start();
     fs::create_dir(world.path("here")).unwrap();
     let contents = large(6);
@@ -393,7 +393,7 @@ fn a_sync_goes_on_both_ways() {
 }
 
 #[test]
-fn a_sync_within_the_cluster_goes_on() {
+fn sync_within_the_cluster_resumes() {
     let world = ResumeFixture::without_sharing();
     fs::create_dir(world.path("here")).unwrap();
     let contents = large(13);
@@ -420,7 +420,7 @@ fn a_sync_within_the_cluster_goes_on() {
 /// Copies that are waiting for their turn must stop immediately, before the timers that they would use next
 /// are shut down.
 #[test]
-fn a_slow_sync_ends_when_it_is_told_to() {
+fn rate_limited_sync_stops_cleanly_on_interrupt() {
     let world = ResumeFixture::start();
     fs::create_dir(world.path("here")).unwrap();
     fs::write(world.path("here/one"), large(9)).unwrap();
@@ -437,7 +437,7 @@ fn a_slow_sync_ends_when_it_is_told_to() {
 
 /// While three of eight disks are offline, nothing can be stored and hardly anything can be read.
 #[test]
-fn a_copy_goes_on_after_too_many_disks_were_away() {
+fn copy_resumes_after_too_many_disks_were_offline() {
     let world = ResumeFixture::start();
     fs::create_dir(world.path("here")).unwrap();
     let contents = large(7);

@@ -88,7 +88,7 @@ fn cpu(processes: &[u32]) -> u64 {
 /// `EGGS_TEST_FILES` sets the number of files stored beforehand, and `EGGS_TEST_SECONDS` how long the cluster
 /// stays idle.
 #[test]
-fn the_next_host_may_stop_when_status_has_waited() {
+fn next_host_may_stop_after_status_wait_returns() {
     seed();
     let folder = scratch();
     let source = folder.path().join("source");
@@ -187,7 +187,7 @@ fn a_host_may_be_removed_once_it_is_drained_with_its_disks() {
 }
 
 #[test]
-fn a_backup_on_another_device_is_the_way_back() {
+fn status_suggests_restoring_a_backup_from_another_device() {
     let folder = scratch();
     let memory = tempfile::tempdir_in("/dev/shm").unwrap();
     let disks = ["a", "b", "c"].map(|name| format!("--disk={}/{name}", memory.path().display()));

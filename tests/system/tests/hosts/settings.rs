@@ -5,7 +5,7 @@ use std::fs;
 use eggs_tests::{Ctl, Process, TOO_LONG, Up, program, reserve_port, run, scratch};
 
 #[test]
-fn the_audit_log_is_kept_at_every_level() {
+fn audit_log_is_written_at_every_log_level() {
     for level in ["warning", "off", "eggs_shard=debug"] {
         let folder = scratch();
         let config = folder.path().join("shuckle.toml");
@@ -22,7 +22,7 @@ fn the_audit_log_is_kept_at_every_level() {
 }
 
 #[test]
-fn up_reads_its_filter_as_the_services_do() {
+fn up_parses_its_log_filter_like_the_services() {
     let folder = scratch();
     let data = folder.path().join("data");
     let mut command = program("eggsctl");
@@ -42,7 +42,7 @@ fn up_reads_its_filter_as_the_services_do() {
 }
 
 #[test]
-fn what_cannot_be_meant_is_refused_before_a_folder_is_made() {
+fn invalid_settings_are_refused_before_creating_a_folder() {
     let folder = scratch();
     let settings = scratch();
     let config = settings.path().join("settings.toml");

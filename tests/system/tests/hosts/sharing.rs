@@ -177,12 +177,12 @@ fn a_lost_host_is_repaired_by_all(hosts: usize) {
 }
 
 #[test]
-fn a_third_of_a_repair_passes_through_each_of_three_janitors() {
+fn three_janitors_share_repair_evenly() {
     a_lost_host_is_repaired_by_all(3);
 }
 
 #[test]
-fn a_sixth_of_a_repair_passes_through_each_of_six_janitors() {
+fn six_janitors_share_repair_evenly() {
     a_lost_host_is_repaired_by_all(6);
 }
 
@@ -240,7 +240,7 @@ fn losing_a_host_with_a_slow_janitor() -> Cluster {
 }
 
 #[test]
-fn the_share_of_a_janitor_that_hangs_is_repaired_before_the_disks_are_called_empty() {
+fn hung_janitors_share_is_repaired_before_disks_are_reported_empty() {
     let mut cluster = losing_a_host_with_a_slow_janitor();
     until("the slow one has done a part of its share", TOO_LONG, || {
         (cluster.counters("eggs_janitor_repaired_bytes_total")[0] > 0).then_some(())

@@ -3,12 +3,12 @@
 use eggs_tests::{Up, old_programs, scratch};
 
 #[test]
-fn snapshots_keep_their_ways_if_made_with_0_2_0() {
+fn move_keeps_snapshot_made_with_0_2_0() {
     snapshot_survives_a_move("0.2.0");
 }
 
 #[test]
-fn snapshots_keep_their_ways_if_made_with_0_5_0() {
+fn move_keeps_snapshot_made_with_0_5_0() {
     snapshot_survives_a_move("0.5.0");
 }
 

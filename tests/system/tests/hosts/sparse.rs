@@ -7,7 +7,7 @@ use eggs_tests::{Up, scratch};
 
 /// The file is so large that reading all its zeros would take far too long.
 #[test]
-fn a_file_that_is_nearly_all_hole_is_copied_at_once() {
+fn huge_sparse_file_is_copied_quickly() {
     const BYTES: u64 = 300 << 30;
     let folder = scratch();
     let local = folder.path().join("image");

@@ -44,7 +44,7 @@ fn wait_until_propagated(daemons: &Daemons, ctl: &Ctl, (spans, of): (u64, u64)) 
 }
 
 #[test]
-fn what_a_small_cluster_has_put_together_is_spread_when_it_has_grown() {
+fn under_spread_spans_are_spread_after_cluster_grows() {
     seed();
     let folder = scratch();
     let source = folder.path().join("source");
@@ -105,7 +105,7 @@ fn what_a_small_cluster_has_put_together_is_spread_when_it_has_grown() {
 
 /// The file is only crowded, not exposed, so no command waits for it.
 #[test]
-fn what_was_written_while_a_host_was_away_is_spread_when_it_is_back() {
+fn file_written_during_host_outage_is_spread_after_host_returns() {
     seed();
     let folder = scratch();
     let mut daemons = Daemons::start(&folder.path().join("cluster"));

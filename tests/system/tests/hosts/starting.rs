@@ -86,7 +86,7 @@ fn healthy_and_useful(ctl: &Ctl) {
 }
 
 #[test]
-fn units_with_the_settings_of_their_files_make_a_cluster_in_any_order() {
+fn units_with_recommended_settings_form_a_cluster_in_any_order() {
     let network = Network::new(3);
     let folder = scratch();
     let names = ["eggs1", "eggs2", "eggs3"];
@@ -135,7 +135,7 @@ fn units_with_the_settings_of_their_files_make_a_cluster_in_any_order() {
 }
 
 #[test]
-fn on_one_machine_the_units_need_nothing_but_disks() {
+fn single_machine_units_only_need_disks_configured() {
     let network = Network::new(1);
     let folder = scratch();
     folder_with_secret(folder.path());
@@ -171,7 +171,7 @@ fn on_host(host: usize, name: &str, folder: &Path, words: &[&str]) -> Command {
 }
 
 #[test]
-fn where_no_other_host_can_reach_it_a_daemon_does_not_start() {
+fn daemon_refuses_to_start_on_unreachable_address() {
     let network = Network::new(2);
     let folder = scratch();
     let start = |host: usize, name: &'static str, words: &[&str]| {
@@ -215,7 +215,7 @@ fn where_no_other_host_can_reach_it_a_daemon_does_not_start() {
 }
 
 #[test]
-fn hosts_of_the_loopback_are_one_machine() {
+fn loopback_hosts_count_as_one_machine() {
     let folder = scratch();
     let hosts = Hosts::start(folder.path(), HostsConfig::new(3));
     hosts.ctl().ok("mkdir /d");
@@ -235,7 +235,7 @@ fn limits(process: &Process) -> Rlimit {
 }
 
 #[test]
-fn a_disk_is_not_lost_because_no_file_can_be_opened() {
+fn running_out_of_file_descriptors_does_not_fail_a_disk() {
     let folder = scratch();
     let mut daemons = Daemons::start(folder.path());
     let ctl = daemons.ctl();
@@ -267,7 +267,7 @@ fn a_disk_is_not_lost_because_no_file_can_be_opened() {
 }
 
 #[test]
-fn a_crowd_of_connections_leaves_files_to_the_disks() {
+fn connection_flood_leaves_file_descriptors_for_disks() {
     let folder = scratch();
     let mut daemons = Daemons::start(folder.path());
     daemons.stop("blockd-a");
@@ -293,7 +293,7 @@ fn a_crowd_of_connections_leaves_files_to_the_disks() {
 
 /// The first message must come early and state the timeout, so that users know how long to wait.
 #[test]
-fn without_a_cluster_the_first_word_comes_soon() {
+fn unreachable_cluster_is_reported_before_the_timeout() {
     // This listener accepts connections and never replies, like a cluster that is short of CPU.
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let silent = listener.local_addr().unwrap();

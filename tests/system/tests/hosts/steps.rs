@@ -24,7 +24,7 @@ fn joint_steps(up: &Up) -> u64 {
 
 /// Directories in the root are on different shards, so each one is a transaction.
 #[test]
-fn transactions_that_share_calls_get_their_own_answers() {
+fn transactions_sharing_a_call_get_their_own_replies() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -61,7 +61,7 @@ async fn call(up: &Up, requests: Vec<pb::ShardRequest>) -> Result<Vec<(u32, Answ
 }
 
 #[test]
-fn each_step_is_answered_by_itself_within_the_limits_of_a_call() {
+fn steps_are_answered_independently_and_call_limits_are_enforced() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let secret = Secret::load(&up.data().join("secret")).expect("the secret");

@@ -159,7 +159,7 @@ fn ends_at_the_second_signal(process: &mut Process, address: SocketAddr, signals
 }
 
 #[test]
-fn a_second_signal_ends_a_service_at_once() {
+fn second_signal_terminates_service_immediately() {
     let folder = scratch();
     let mut daemons = Daemons::start(folder.path());
     let shuckle = daemons.shuckle();
@@ -170,7 +170,7 @@ fn a_second_signal_ends_a_service_at_once() {
 }
 
 #[test]
-fn a_second_signal_ends_up_at_once() {
+fn second_signal_terminates_eggsctl_up_immediately() {
     let folder = scratch();
     let data = folder.path().join("data");
     let mut up = Up::start(&data);
@@ -184,7 +184,7 @@ fn a_second_signal_ends_up_at_once() {
 
 /// DA-4. Rust panics if it cannot write a message to standard error, here the one about too few disks.
 #[test]
-fn a_panic_aborts_up() {
+fn panic_aborts_eggsctl_up() {
     let folder = scratch();
     let mut command = program("eggsctl");
     command.current_dir(folder.path()).args([

@@ -54,7 +54,7 @@ async fn host_and_directory_elsewhere(client: &Client) -> (String, String) {
 }
 
 #[test]
-fn du_gives_stored_totals_while_a_host_stands_still() {
+fn du_reports_stored_totals_while_a_host_is_stalled() {
     let folder = scratch();
     let mut hosts = Hosts::start(folder.path(), HostsConfig { replicas: 1, ..HostsConfig::new(2) });
     let runtime = runtime();
@@ -90,7 +90,7 @@ fn du_gives_stored_totals_while_a_host_stands_still() {
 
 /// No janitor runs, so the stored totals of both trees have no bytes.
 #[test]
-fn a_quota_counts_new_files_while_another_host_stands_still() {
+fn quota_counts_new_files_while_another_host_is_stalled() {
     let folder = scratch();
     let mut hosts = Hosts::start(folder.path(), HostsConfig { replicas: 1, ..HostsConfig::new(2) });
     let runtime = runtime();

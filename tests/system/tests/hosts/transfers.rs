@@ -61,7 +61,7 @@ fn line(stream: &mut BufReader<TcpStream>) -> String {
 }
 
 #[test]
-fn an_upload_that_is_cut_publishes_nothing() {
+fn interrupted_upload_publishes_nothing() {
     let folder = scratch();
     let s3 = Gateway { address: reserve_port(), prefix: "/uploads/s3-" };
     let up = Up::start_with(&folder.path().join("data"), &["--closed", &format!("--s3={}", s3.address)]);

@@ -115,7 +115,7 @@ fn code(process: &mut Process) -> Option<i32> {
 }
 
 #[test]
-fn a_command_that_is_told_to_end_leaves_nothing_in_writing() {
+fn terminated_put_leaves_no_pending_files() {
     let cluster = Cluster::start(&[]);
     let runtime = runtime();
     let client = runtime.block_on(cluster.client());
@@ -132,7 +132,7 @@ fn a_command_that_is_told_to_end_leaves_nothing_in_writing() {
 }
 
 #[test]
-fn a_tree_that_is_told_to_end_leaves_nothing_in_writing() {
+fn terminated_recursive_put_leaves_no_pending_files() {
     let cluster = Cluster::start(&[]);
     let runtime = runtime();
     let client = runtime.block_on(cluster.client());
@@ -159,7 +159,7 @@ fn a_tree_that_is_told_to_end_leaves_nothing_in_writing() {
 /// (`client/core/src/keepalive.rs` and the shard's tests).
 #[test]
 #[ignore = "takes a quarter of an hour"]
-fn a_silent_writer_is_kept() {
+fn idle_writer_is_kept_alive() {
     let cluster = Cluster::start(&[]);
     let runtime = runtime();
     let client = runtime.block_on(cluster.client());

@@ -82,7 +82,7 @@ fn copies_have_the_attributes_and_times_of_their_originals() {
 /// Trees stored by an earlier version have no attributes in the cluster, while users may have tagged and
 /// rated their local files.
 #[test]
-fn attributes_that_only_the_destination_has_stay() {
+fn attributes_only_on_the_destination_are_kept() {
     let folder = scratch();
     let tree = folder.path().join("tree");
     let (below, file) = (tree.join("below"), tree.join("below/f"));

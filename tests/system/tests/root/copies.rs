@@ -89,7 +89,7 @@ fn times(root: &Path) -> Vec<(std::path::PathBuf, i64, i64)> {
 }
 
 #[test]
-fn a_home_comes_back_as_it_was() {
+fn home_directory_survives_put_and_get_unchanged() {
     let folder = scratch();
     let there = folder.path().join("home");
     let back = folder.path().join("back");
@@ -200,7 +200,7 @@ fn others_go_without_devices(ctl: &Ctl, user: &OtherUser) {
 }
 
 #[test]
-fn what_runs_as_its_owner_does_not_run_as_who_copies_it() {
+fn cp_clears_setuid_when_the_owner_changes() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl().in_folder(folder.path());

@@ -184,7 +184,7 @@ impl Drop for Node {
 }
 
 #[test]
-fn every_call_can_be_repeated_and_a_pod_without_root_writes() {
+fn calls_are_idempotent_and_non_root_pod_can_write() {
     let mut node = Node::start();
     assert_eq!(node.publish("a", "pod", false).unwrap_err().code(), Code::FailedPrecondition);
     assert_eq!(node.stage("a", "", &["log=/tmp/x"]).unwrap_err().code(), Code::InvalidArgument);
@@ -285,7 +285,7 @@ fn a_writer_outlives_restarts_of_the_plugin_and_of_the_mounter() {
 }
 
 #[test]
-fn when_both_are_killed_targets_are_mounted_again_and_reported() {
+fn targets_are_remounted_and_reported_after_plugin_and_mounter_are_killed() {
     let mut node = Node::start();
     let _watchdog = node.mount(&["no-holds"]);
     node.publish("a", "reader", true).unwrap();
@@ -322,7 +322,7 @@ fn a_mounter_that_cannot_take_a_mount_over_replaces_it() {
 }
 
 #[test]
-fn a_full_volume_takes_more_once_its_quota_is_raised() {
+fn full_volume_accepts_writes_after_quota_is_raised() {
     let node = Node::start();
     node.up.ctl().ok("quota set /v --bytes 1M");
     let _watchdog = node.mount(&[]);
@@ -336,7 +336,7 @@ fn a_full_volume_takes_more_once_its_quota_is_raised() {
 }
 
 #[test]
-fn without_a_cluster_old_pods_can_go_and_new_ones_wait() {
+fn unpublish_succeeds_and_staging_waits_while_cluster_is_down() {
     let mut node = Node::start();
     let _watchdog = node.mount(&["no-holds", "grace=1s"]);
     node.up.process().kill();

@@ -181,7 +181,7 @@ fn commands_work(ctl: &Ctl, name: &str) {
 }
 
 #[test]
-fn a_client_that_does_not_reach_one_host_keeps_the_whole_tree() {
+fn client_cut_off_from_one_host_can_use_the_whole_tree() {
     seed();
     let folder = scratch();
     let cluster = Cluster::new(folder.path(), false);
@@ -193,7 +193,7 @@ fn a_client_that_does_not_reach_one_host_keeps_the_whole_tree() {
 }
 
 #[test]
-fn locks_and_watches_are_passed_on() {
+fn locks_and_watches_are_forwarded() {
     let folder = scratch();
     let cluster = Cluster::new(folder.path(), false);
     cluster.network.separate(None, cluster.leader(eggs_proto::InodeId::ROOT.shard().into()), Loss::Refused);
@@ -266,7 +266,7 @@ fn until_cut_is_reported(hosts: &Hosts, from: usize, to: usize) {
 
 /// WI-15.
 #[test]
-fn a_request_that_is_passed_on_has_the_role_of_its_caller() {
+fn forwarded_request_keeps_the_callers_role() {
     let folder = scratch();
     let mut cluster = Cluster::new(folder.path(), true);
     let leader = cluster.leader(GroupId::SHUCKLE);

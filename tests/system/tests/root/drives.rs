@@ -114,7 +114,7 @@ fn take_away(ctl: &Ctl, drives: &[Drive]) -> Vec<Drive> {
 }
 
 #[test]
-fn old_files_follow_from_one_drive_to_four_and_back_to_three() {
+fn existing_files_adapt_their_layout_as_drives_are_added_and_removed() {
     let folder = scratch();
     let data = folder.path().join("data");
     let mut files = Files::default();
@@ -206,7 +206,7 @@ fn grow_and_lose_the_first(up: Up, drives: &[Drive], files: &mut Files) {
 }
 
 #[test]
-fn an_up_grows_into_three_hosts_and_again_after_a_restore() {
+fn eggsctl_up_grows_to_three_hosts_before_and_after_a_restore() {
     let folder = scratch();
     let data = folder.path().join("data");
     let mut files = Files::default();
@@ -224,7 +224,7 @@ fn an_up_grows_into_three_hosts_and_again_after_a_restore() {
 }
 
 #[test]
-fn unequal_drives_take_what_df_has_promised_and_then_are_full() {
+fn unequal_drives_hold_what_df_predicts_and_then_report_full() {
     let folder = scratch();
     let drives = [32, 64, 128, 256, 512].map(|mib| Drive::mount(folder.path().join(mib.to_string()), mib));
     let (up, ctl) = start(&folder.path().join("data"), &drives.each_ref().map(|drive| drive.flag("0")));

@@ -41,7 +41,7 @@ pub fn secret_of(hosts: &Hosts) -> Secret {
 }
 
 #[test]
-fn nobody_on_the_network_reads_what_hosts_say() {
+fn traffic_between_hosts_is_encrypted() {
     seed();
     let network = Network::new(HOSTS);
     let network = Arc::new(network);

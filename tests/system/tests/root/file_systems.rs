@@ -272,7 +272,7 @@ fn a_drive_that_returns_as_an_older_copy_is_repaired(file_system: FileSystem) {
 
 /// Since Linux 6.12, ext4 stays mounted for writing after such an error.
 #[test]
-fn an_ext4_that_stops_writing_is_named_and_still_read() {
+fn ext4_that_stops_writing_is_reported_and_stays_readable() {
     let scratch = scratch();
     let folder = scratch.path();
     let (drives, disks, up) = mirror(FileSystem::Ext4, folder);

@@ -40,7 +40,7 @@ fn purge_all(ctl: &Ctl) {
 }
 
 #[test]
-fn a_new_cluster_is_refused_a_small_disk() {
+fn new_cluster_refuses_a_too_small_disk() {
     let folder = scratch();
     let _disk = SlowDisk::mount(folder.path(), DISK_BYTES);
     let mut up = Up::spawn(&folder.path().join("data"), &[]);
@@ -49,7 +49,7 @@ fn a_new_cluster_is_refused_a_small_disk() {
 }
 
 #[test]
-fn what_does_not_fit_on_a_disk_of_this_host_is_named_by_its_path() {
+fn full_local_disk_error_names_the_local_path() {
     let folder = scratch();
     let _disk = SlowDisk::mount(&folder.path().join("disk"), 16 << 20);
     let up = Up::start(&folder.path().join("data"));
@@ -212,7 +212,7 @@ fn fill_and_purge(is_shared: bool) {
 }
 
 #[test]
-fn what_is_purged_from_a_full_disk_can_be_written_again() {
+fn space_purged_from_a_full_disk_can_be_reused() {
     fill_and_purge(false);
 }
 

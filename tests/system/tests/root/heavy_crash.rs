@@ -80,7 +80,7 @@ fn three_replicas_start_after_a_kill_under_heavy_load() {
 }
 
 #[test]
-fn large_directories_are_there_after_a_kill_and_leave_the_log_short() {
+fn large_directories_survive_a_kill_and_log_stays_short() {
     rounds(&[], "large directories", TOGETHER, CrashKind::Kill);
 }
 
@@ -127,7 +127,7 @@ fn three_replicas_lose_nothing_in_a_power_cut() {
 /// All shards write in the same turns, and each must find its own log entries without reading the other
 /// shards' entries.
 #[test]
-fn a_start_after_a_kill_reads_each_file_a_few_times() {
+fn restart_after_kill_reads_each_file_only_a_few_times() {
     const BATCH: u64 = 8;
     let files = std::env::var("EGGS_TEST_FILES").ok().and_then(|text| text.parse().ok()).unwrap_or(8192_u64);
     let folder = scratch();

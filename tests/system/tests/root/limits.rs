@@ -128,7 +128,7 @@ async fn check(client: &Client, random: &Bytes, writer: usize) {
 }
 
 #[test]
-fn block_services_with_slow_disks_hold_no_more_than_they_may() {
+fn block_service_memory_is_bounded_with_slow_disks() {
     seed();
     let folder = scratch();
     let (mut disk, mut daemons) = on_slow_disks(folder.path());
@@ -270,7 +270,7 @@ fn peak_of(arguments: &[&str], shuckle: &str) -> u64 {
 }
 
 #[test]
-fn a_client_of_slow_disks_holds_no_more_than_it_may() {
+fn client_memory_is_bounded_with_slow_disks() {
     let folder = scratch();
     let (mut disk, daemons) = on_slow_disks(folder.path());
     let shuckle = daemons.shuckle().to_string();

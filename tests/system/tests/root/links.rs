@@ -13,7 +13,7 @@ const MBIT: f64 = 8.0;
 const LAST: usize = HOSTS - 1;
 
 #[test]
-fn full_links_carry_each_byte_once_and_a_slow_host_is_left_out() {
+fn saturated_links_avoid_duplicate_reads_and_slow_host_is_skipped() {
     let folder = scratch();
     let network = Arc::new(Network::new(HOSTS));
     let config = HostsConfig { network: Some(Arc::clone(&network)), replicas: 3, ..HostsConfig::new(HOSTS) };
@@ -63,7 +63,7 @@ fn full_links_carry_each_byte_once_and_a_slow_host_is_left_out() {
 }
 
 #[test]
-fn three_hosts_leave_out_a_slow_one_and_widen_the_span_later() {
+fn three_hosts_skip_a_slow_one_and_widen_the_span_later() {
     let folder = scratch();
     let network = Arc::new(Network::new(3));
     let config = HostsConfig { network: Some(Arc::clone(&network)), ..HostsConfig::new(3) };
@@ -97,7 +97,7 @@ fn three_hosts_leave_out_a_slow_one_and_widen_the_span_later() {
 }
 
 #[test]
-fn a_writer_of_one_small_file_after_the_other_leaves_a_slow_host() {
+fn sequential_small_file_writer_stops_using_a_slow_host() {
     let folder = scratch();
     let network = Arc::new(Network::new(HOSTS));
     let config = HostsConfig { network: Some(Arc::clone(&network)), replicas: 3, ..HostsConfig::new(HOSTS) };

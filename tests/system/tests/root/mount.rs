@@ -71,7 +71,7 @@ fn rename(from: &Path, to: &Path, flags: RenameFlags) -> rustix::io::Result<()> 
 }
 
 #[test]
-fn programs_read_what_was_put() {
+fn uploaded_files_are_readable_through_a_mount() {
     let folder = scratch();
     let tree = Tree::generate(&folder.path().join("tree"));
     let up = Up::start(&folder.path().join("data"));
@@ -114,7 +114,7 @@ fn programs_read_what_was_put() {
 }
 
 #[test]
-fn names_are_changed_here_and_elsewhere() {
+fn namespace_changes_are_visible_in_mount_and_cluster() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -220,7 +220,7 @@ fn large_directories_are_listed_and_emptied() {
 }
 
 #[test]
-fn the_past_and_the_dead_are_reached_by_name() {
+fn history_and_deleted_files_are_reachable_by_path() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -297,7 +297,7 @@ impl Drop for InBackground {
 }
 
 #[test]
-fn a_mount_whose_process_is_killed_is_made_again() {
+fn mount_is_restored_after_its_process_is_killed() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl().in_folder(folder.path());

@@ -7,7 +7,7 @@ use std::process::Command;
 use std::thread;
 
 use eggs_client::Replace;
-use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::limits::LEVEL_0_4_0;
 use eggs_proto::{pb, policy};
 use eggs_tests::{
     MountedDirectory, TOO_LONG, Up, bytes, reserve_port, run, runtime, scratch, until, until_level,
@@ -42,14 +42,14 @@ fn put_by_s3(gateway: &str, key: &str, name: &str, contents: &[u8]) -> Result<()
 }
 
 #[test]
-fn sixteen_writers_through_all_doors_meet_one_quota() {
+fn sixteen_writers_on_all_interfaces_share_one_quota() {
     let folder = scratch();
     let gateway = reserve_port().to_string();
     let up = Up::start_with(&folder.path().join("data"), &["--closed", &format!("--s3={gateway}")]);
     let ctl = up.ctl();
     let runtime = runtime();
     let client = runtime.block_on(up.client());
-    runtime.block_on(until_level(&client, LEVEL_NEEDS));
+    runtime.block_on(until_level(&client, LEVEL_0_4_0));
     ctl.add_user("walt", "writer");
     let key = ctl.run(["s3", "key", "add", "--json", "walt", "--root", "/"]).code(0).json();
     let key =
@@ -118,10 +118,10 @@ fn sixteen_writers_through_all_doors_meet_one_quota() {
 }
 
 #[test]
-fn a_lowered_quota_takes_back_nothing_that_a_mount_has_confirmed() {
+fn lowering_quota_keeps_changes_acknowledged_by_mount() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
-    runtime().block_on(async { until_level(&up.client().await, LEVEL_NEEDS).await });
+    runtime().block_on(async { until_level(&up.client().await, LEVEL_0_4_0).await });
     let ctl = up.ctl();
     ctl.ok("mkdir -p /q/sub");
     ctl.ok("quota set /q --files 1000000");

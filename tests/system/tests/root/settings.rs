@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::limits::LEVEL_0_4_0;
 use eggs_proto::settings::Setting;
 use eggs_tests::{
     Ctl, MountedDirectory, Process, TOO_LONG, Up, bytes, reserve_port, run, runtime, scratch, until,
@@ -71,7 +71,7 @@ impl Cluster {
     fn start(folder: &Path) -> Cluster {
         let data = folder.join("data");
         let first = Up::start_with(&data, &["--closed"]);
-        runtime().block_on(async { until_level(&first.client().await, LEVEL_NEEDS).await });
+        runtime().block_on(async { until_level(&first.client().await, LEVEL_0_4_0).await });
         for (name, role) in [("walt", "writer"), ("ann", "none"), ("bob", "none")] {
             write_private(&folder.join(name), &first.ctl().add_user(name, role));
         }
@@ -496,7 +496,7 @@ fn assert_settings_outlive_a_restore(cluster: Cluster, folder: &Path) {
 }
 
 #[test]
-fn every_setting_outlives_every_change_of_its_directory() {
+fn every_setting_survives_every_change_of_its_directory() {
     let folder = scratch();
     let cluster = Cluster::start(folder.path());
     let failed_in = |change| {

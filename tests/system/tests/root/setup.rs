@@ -149,17 +149,17 @@ fn three_hosts_and_a_replacement(options: &str) {
 }
 
 #[test]
-fn three_hosts_of_five_services_and_a_replacement() {
+fn three_host_setup_and_replacement_with_five_services() {
     three_hosts_and_a_replacement(DISKS);
 }
 
 #[test]
-fn three_hosts_of_one_process_and_a_replacement() {
+fn three_host_setup_and_replacement_with_one_process() {
     three_hosts_and_a_replacement(&format!("{DISKS} --one-process"));
 }
 
 #[test]
-fn disks_are_added_and_replaced_and_a_host_without_data_founds_nothing() {
+fn disks_can_be_added_and_replaced_and_wiped_host_creates_no_cluster() {
     let site = Site::new();
     let host = site.machine("eggs1", 1);
     assert_eq!(host.init(&format!("--replicas 1 {DISKS}")), [""; 0]);
@@ -192,7 +192,7 @@ fn disks_are_added_and_replaced_and_a_host_without_data_founds_nothing() {
 }
 
 #[test]
-fn up_is_closed_and_reached_from_another_machine() {
+fn closed_up_cluster_is_reachable_from_another_machine_with_login() {
     let site = Site::new();
     let [host, other] = [1, 2].map(|number| site.machine("m", number));
     let up = "eggsctl up -d --data /srv/up --listen 0.0.0.0:5000 --closed";

@@ -55,7 +55,7 @@ fn fill(ctl: &Ctl) {
 }
 
 #[test]
-fn a_mount_that_leads_into_the_other_end_is_refused() {
+fn copy_is_rejected_if_mount_makes_source_and_destination_overlap() {
     let folder = scratch();
     let at = |name: &str| folder.path().join(name);
     let up = Up::start(&at("data"));
@@ -116,7 +116,7 @@ fn a_mount_that_leads_into_the_other_end_is_refused() {
 }
 
 #[test]
-fn the_past_and_other_clusters_are_not_the_other_end() {
+fn historical_mounts_and_other_clusters_do_not_count_as_overlap() {
     let folder = scratch();
     let at = |name: &str| folder.path().join(name);
     let up = Up::start(&at("data"));
@@ -160,7 +160,7 @@ fn a_copy_stays_in_one_file_system() {
 }
 
 #[test]
-fn disks_without_owners_and_permissions_take_a_copy() {
+fn sync_works_to_filesystems_without_owners_and_permissions() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl().in_folder(folder.path());

@@ -27,7 +27,7 @@ fn assert_denied(ctl: &Ctl, command: &str, why: &str) {
 }
 
 #[test]
-fn admins_grant_and_revoke_and_users_see_their_own() {
+fn admins_manage_grants_and_users_see_only_their_own() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -111,7 +111,7 @@ fn grants_with_the_same_path_are_revoked_by_inode() {
 
 /// RG-37.
 #[test]
-fn an_admin_of_an_area_lowers_daily_and_weekly_but_does_not_raise_them() {
+fn area_admin_can_lower_but_not_raise_daily_and_weekly() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -194,7 +194,7 @@ fn the_admin_of_a_directory_grants_to_groups_within_it() {
 
 /// RG-41, RG-42.
 #[test]
-fn a_user_has_an_owner_own_keys_a_last_use_and_an_end() {
+fn user_owner_keys_last_use_and_expiry_are_tracked() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();

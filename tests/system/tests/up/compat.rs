@@ -29,7 +29,7 @@ fn a_stored_policy_collects_nothing_until_it_is_set_again() {
 
 /// Old directories stay on their shards, and those shards create subdirectories without the coordinator.
 #[test]
-fn stored_directories_keep_new_ones_on_their_shards() {
+fn subdirectories_of_old_directories_stay_on_parent_shard() {
     let scratch = scratch();
     let data = scratch.path().join("one-stopped");
     unpack_cluster("0.1.0", "one-stopped", &data);

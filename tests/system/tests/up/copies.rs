@@ -15,7 +15,7 @@ use serde_json::json;
 
 /// Private files stay private while they are being written, and when the copy is interrupted.
 #[test]
-fn private_files_are_nobody_elses_at_any_moment() {
+fn private_files_are_never_accessible_to_others_during_copy() {
     let folder = scratch();
     let there = folder.path().join("there");
     fs::create_dir(&there).unwrap();
@@ -81,7 +81,7 @@ fn deep_trees_are_copied_in_within_and_out() {
 /// Each file that has lost too many blocks is reported, and the command waits for the missing disks only
 /// once.
 #[test]
-fn what_is_whole_comes_out_of_a_folder_with_lost_files() {
+fn get_copies_intact_files_from_directory_with_lost_files() {
     const FILES: usize = 30;
     let folder = scratch();
     let data = folder.path().join("data");
@@ -107,7 +107,7 @@ fn what_is_whole_comes_out_of_a_folder_with_lost_files() {
 }
 
 #[test]
-fn what_is_named_and_is_no_file_is_written_to() {
+fn named_symlinks_and_special_files_are_used_in_place() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl().in_folder(folder.path());
@@ -151,7 +151,7 @@ fn what_is_named_and_is_no_file_is_written_to() {
 }
 
 #[test]
-fn cp_borrows_unless_policies_or_options_ask_for_blocks() {
+fn cp_shares_blocks_unless_policy_or_option_prevents_it() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -195,7 +195,7 @@ fn cp_borrows_unless_policies_or_options_ask_for_blocks() {
 }
 
 #[test]
-fn links_are_followed_where_they_are_elsewhere() {
+fn symlinks_are_followed_as_by_unix_tools() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -301,7 +301,7 @@ fn copies_in_the_cluster_keep_owners_and_times_when_asked() {
 }
 
 #[test]
-fn a_file_that_changes_while_it_is_read_replaces_nothing() {
+fn put_keeps_old_version_if_source_changes_during_read() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let log = folder.path().join("log");

@@ -86,7 +86,7 @@ fn assert_salvaged(copy: &Path, original: &[u8], missing: &Value) {
 }
 
 #[test]
-fn one_flipped_bit_costs_one_page() {
+fn one_flipped_bit_loses_only_one_page() {
     let scene = Scene::start("1");
     let ctl = &scene.ctl;
     let [large, small, intact] = [("large", LARGE), ("small", 10_000), ("intact", 50_000)]

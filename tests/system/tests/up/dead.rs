@@ -22,7 +22,7 @@ async fn names(client: &Client, path: &str, at: Time) -> Vec<String> {
 }
 
 #[test]
-fn a_tree_comes_back_as_it_was() {
+fn undelete_restores_tree_as_it_was() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -80,7 +80,7 @@ fn a_tree_comes_back_as_it_was() {
 }
 
 #[test]
-fn a_directory_becomes_again_what_it_was() {
+fn undelete_at_instant_restores_contents_of_existing_directory() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -143,7 +143,7 @@ async fn tree(client: &Client, path: &str, at: Time) -> BTreeMap<String, InodeId
 }
 
 #[test]
-fn a_tree_becomes_what_it_was_whatever_its_names_were_meanwhile() {
+fn undelete_restores_tree_despite_intermediate_renames() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -214,7 +214,7 @@ fn a_tree_becomes_what_it_was_whatever_its_names_were_meanwhile() {
 
 /// The name of one file to restore is taken by another file that must also be restored.
 #[test]
-fn what_is_replaced_comes_back_where_it_was() {
+fn file_replaced_by_undelete_is_restored_to_its_old_name() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -237,7 +237,7 @@ fn what_is_replaced_comes_back_where_it_was() {
 
 /// Moved entries are copied back, and replace whatever is now at their old paths.
 #[test]
-fn copies_replace_what_has_their_place() {
+fn undelete_copy_replaces_entries_at_old_paths() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -270,7 +270,7 @@ fn copies_replace_what_has_their_place() {
 }
 
 #[test]
-fn what_was_deleted_right_before_a_removal_stays_deleted() {
+fn files_deleted_just_before_recursive_removal_stay_deleted() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -304,7 +304,7 @@ fn what_was_deleted_right_before_a_removal_stays_deleted() {
 /// A name was deleted three times, and purging the first version is rejected. The other two are still purged,
 /// with their contents.
 #[test]
-fn a_refused_death_does_not_save_the_others() {
+fn purge_continues_after_one_version_is_rejected() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -340,7 +340,7 @@ fn a_refused_death_does_not_save_the_others() {
 }
 
 #[test]
-fn what_is_purged_is_gone_and_nothing_else() {
+fn purge_removes_only_the_selected_entries() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -410,7 +410,7 @@ fn what_is_purged_is_gone_and_nothing_else() {
 
 /// The tree has more directories than are restored concurrently.
 #[test]
-fn a_wide_tree_comes_back_but_for_names_that_are_taken() {
+fn wide_tree_is_restored_except_for_taken_names() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -449,7 +449,7 @@ fn a_wide_tree_comes_back_but_for_names_that_are_taken() {
 
 /// An interrupted undelete leaves a live directory with most of its entries still deleted.
 #[test]
-fn an_undelete_that_was_cut_short_goes_on() {
+fn interrupted_undelete_can_be_resumed() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();

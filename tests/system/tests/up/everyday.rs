@@ -131,7 +131,7 @@ fn top_sums_busy_clients_by_host_and_user() {
 }
 
 #[test]
-fn bench_measures_both_sides_and_leaves_nothing_also_after_ctrl_c() {
+fn bench_measures_cluster_and_local_disk_and_cleans_up_after_ctrl_c() {
     let folder = scratch();
     let local = scratch();
     let up = Up::start(&folder.path().join("data"));
@@ -161,7 +161,7 @@ fn bench_measures_both_sides_and_leaves_nothing_also_after_ctrl_c() {
 }
 
 #[test]
-fn chown_changes_a_tree_and_follows_only_the_links_that_were_named() {
+fn recursive_chown_follows_only_symlinks_given_as_arguments() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();

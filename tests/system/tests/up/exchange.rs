@@ -57,7 +57,7 @@ async fn exchange_repeatedly(client: Client, (one, other): (&'static str, &'stat
 }
 
 #[test]
-fn no_name_is_ever_missing_or_has_the_others_target_too() {
+fn exchange_is_atomic_for_concurrent_readers() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     runtime().block_on(async {
@@ -118,7 +118,7 @@ fn no_name_is_ever_missing_or_has_the_others_target_too() {
 }
 
 #[test]
-fn what_cannot_be_exchanged_stays_as_it_is() {
+fn rejected_exchange_changes_nothing() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     runtime().block_on(async {
@@ -157,7 +157,7 @@ fn mkdir_requests(up: &Up) -> u64 {
 }
 
 #[test]
-fn a_path_of_directories_is_made_in_one_request_and_seen_whole() {
+fn mkdir_all_is_one_atomic_request() {
     const PATHS: usize = 40;
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
@@ -230,7 +230,7 @@ fn a_path_of_directories_is_made_in_one_request_and_seen_whole() {
 /// Moves through directory handles work like moves by path, but do not resolve the paths again. The
 /// directories may have moved in the meantime.
 #[test]
-fn what_is_held_is_moved_wherever_it_is() {
+fn rename_through_handles_works_after_directories_move() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     runtime().block_on(async {

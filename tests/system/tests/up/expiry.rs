@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use eggs_client::{Client, SmallFile, Time};
-use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::limits::LEVEL_0_4_0;
 use eggs_tests::{Ctl, TOO_LONG, Up, runtime, scratch, until, until_level};
 
 const AGE: Duration = Duration::from_secs(2);
@@ -47,7 +47,7 @@ fn files_expire_by_the_time_since_they_got_their_paths() {
     let ctl = up.ctl().with_secret(up.data().join("secret"));
     let runtime = runtime();
     let client = runtime.block_on(up.client());
-    runtime.block_on(until_level(&client, LEVEL_NEEDS));
+    runtime.block_on(until_level(&client, LEVEL_0_4_0));
     runtime.block_on(make_files(&client));
     let exists = |path: &str| runtime.block_on(client.resolve(path)).is_ok();
     ctl.ok("quota set /t/with-quota --files 100");

@@ -132,7 +132,7 @@ fn each_kind_of_damage_is_found_and_named() {
 /// Directories below a lost directory have a chain of owners up to the root, but no path from the root leads
 /// to them.
 #[test]
-fn what_is_below_a_lost_directory_is_not_reached() {
+fn subtree_of_lost_directory_is_not_counted_as_reached() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let counts = || {
@@ -210,7 +210,7 @@ fn a_busy_cluster_is_clean() {
 /// When fsck reads an exchanged directory and then its parent, it usually sees them at different instants.
 /// With this many pairs, some directories hit that case on every attempt.
 #[test]
-fn directories_that_are_exchanged_all_the_time_are_no_orphans() {
+fn constantly_exchanged_directories_are_not_reported_as_orphans() {
     const PAIRS: usize = 24;
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));

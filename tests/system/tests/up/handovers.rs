@@ -10,7 +10,7 @@ use std::time::Duration;
 use eggs_client::upkeep::Handover;
 use eggs_client::{Client, ClusterSecret, KeyChange, Options};
 use eggs_daemon::Secret;
-use eggs_proto::limits::{LEVEL_DRIVES, LEVEL_NEEDS};
+use eggs_proto::limits::{LEVEL_0_4_0, LEVEL_0_5_0};
 use eggs_tests::{Ctl, TOO_LONG, Up, runtime, scratch, sized, until, until_level, write_private};
 
 const DENIED: &str = "permission denied";
@@ -33,7 +33,7 @@ fn a_publish_is_finished_after_its_user_and_the_janitor_were_killed() {
     let up = Up::start_with(&data, &["--no-janitor"]);
     let runtime = runtime();
     let client = runtime.block_on(with_secret(&up));
-    runtime.block_on(until_level(&client, LEVEL_NEEDS));
+    runtime.block_on(until_level(&client, LEVEL_0_4_0));
     let writer = user(&up, folder.path(), "walt", "writer");
     let file_request = |new: &str, old: &str, earlier: usize| {
         let mut publish = writer.command(["publish", new, old]).spawn().unwrap();
@@ -122,12 +122,12 @@ fn a_publish_is_finished_after_its_user_and_the_janitor_were_killed() {
 }
 
 #[test]
-fn without_a_janitor_no_move_leaves_snapshots_behind() {
+fn move_with_snapshots_is_rejected_without_janitor() {
     let folder = scratch();
     let up = Up::start_with(&folder.path().join("data"), &["--no-janitor"]);
     let runtime = runtime();
     let client = runtime.block_on(with_secret(&up));
-    runtime.block_on(until_level(&client, LEVEL_NEEDS));
+    runtime.block_on(until_level(&client, LEVEL_0_4_0));
     up.ctl().ok("mkdir /original /copy");
     up.ctl().ok("snapshot create s /original");
     let refusal = runtime.block_on(client.hand_over_to_copy(b"/original", b"/copy", b"/moved")).unwrap_err();
@@ -136,13 +136,13 @@ fn without_a_janitor_no_move_leaves_snapshots_behind() {
 }
 
 #[test]
-fn a_rollback_brings_settings_back_or_names_them() {
+fn rollback_restores_settings_or_reports_why_not() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
     let runtime = runtime();
     let client = runtime.block_on(up.client());
-    runtime.block_on(until_level(&client, LEVEL_NEEDS));
+    runtime.block_on(until_level(&client, LEVEL_0_4_0));
     // Each case has the changes, the options of the rollback, and the reason why the quota of `T/a` is not
     // restored.
     let cases = [
@@ -188,7 +188,7 @@ fn a_handover_gives_its_user_no_more_rights() {
     let ctl = up.ctl();
     let runtime = runtime();
     let client = runtime.block_on(up.client());
-    runtime.block_on(until_level(&client, LEVEL_NEEDS));
+    runtime.block_on(until_level(&client, LEVEL_0_4_0));
     let writer = user(&up, folder.path(), "walt", "writer");
     let ann = user(&up, folder.path(), "ann", "none");
     ctl.ok("mkdir -p /q/site/d /empty /own/d /large/d/1/2 /wide/d /wide/1/2/3/4 /home/next/d /walts /short /next/d");
@@ -261,13 +261,13 @@ async fn as_janitor(client: &Client, request: eggs_proto::pb::Handover) {
 }
 
 #[test]
-fn settings_hold_wherever_a_handover_is_stopped() {
+fn settings_survive_handover_interrupted_at_any_point() {
     let folder = scratch();
     let data = folder.path().join("data");
     let up = Up::start_with(&data, &["--no-janitor"]);
     let runtime = runtime();
     let client = runtime.block_on(with_secret(&up));
-    runtime.block_on(until_level(&client, LEVEL_DRIVES));
+    runtime.block_on(until_level(&client, LEVEL_0_5_0));
     let writer = user(&up, folder.path(), "walt", "writer");
     let mut sites = Vec::new();
     let mut prepare = |site: &str, more: &[&str]| {

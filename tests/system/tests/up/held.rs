@@ -237,7 +237,7 @@ async fn second_holder(up: &Up, path: &str) -> Result<()> {
 }
 
 #[test]
-fn every_operation_waits_for_a_holder() {
+fn every_operation_succeeds_in_delegated_directory() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let reads = READS.iter().filter(|(_, role)| *role != "DAEMON").map(|(name, _)| name);

@@ -34,7 +34,7 @@ fn with_holder(test: impl AsyncFnOnce(&Client, &Directory, &Client)) {
 }
 
 #[test]
-fn what_rsync_does_needs_no_read_and_a_chmod_by_inode_recalls_the_hold() {
+fn rsync_pattern_needs_no_reads_and_chmod_by_inode_recalls_delegation() {
     with_holder(async |holder, top, other| {
         let before = reads(holder);
         for n in 0..20 {
@@ -59,7 +59,7 @@ fn what_rsync_does_needs_no_read_and_a_chmod_by_inode_recalls_the_hold() {
 }
 
 #[test]
-fn a_purge_leaves_a_small_file_that_was_just_opened_from_memory() {
+fn purge_spares_small_file_just_opened_from_memory() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let running = runtime();
@@ -86,7 +86,7 @@ fn a_purge_leaves_a_small_file_that_was_just_opened_from_memory() {
 }
 
 #[test]
-fn a_queued_link_becomes_a_move_only_if_the_old_name_goes_at_once() {
+fn queued_link_becomes_move_only_if_unlink_follows_immediately() {
     with_holder(async |holder, top, other| {
         let mut moves = 0;
         for n in 0..20 {

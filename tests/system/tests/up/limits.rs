@@ -3,12 +3,12 @@
 use std::path::Path;
 
 use eggs_client::Quota;
-use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::limits::LEVEL_0_4_0;
 use eggs_tests::{Ctl, TOO_LONG, Up, bytes, metric, runtime, scratch, until, until_level, write_private};
 
 fn start(folder: &Path) -> (Up, Ctl) {
     let up = Up::start_to_collect_after(&folder.join("data"), 3);
-    runtime().block_on(async { until_level(&up.client().await, LEVEL_NEEDS).await });
+    runtime().block_on(async { until_level(&up.client().await, LEVEL_0_4_0).await });
     let ctl = up.ctl();
     (up, ctl)
 }
@@ -24,7 +24,7 @@ fn granted(ctl: &Ctl, folder: &Path, name: &str, grant: &str) -> Ctl {
 }
 
 #[test]
-fn the_oldest_history_that_no_snapshot_keeps_goes_first() {
+fn oldest_history_outside_snapshots_is_collected_first() {
     let folder = scratch();
     let (up, ctl) = start(folder.path());
     ctl.ok("mkdir -p /q/tree /out/moved");
@@ -61,7 +61,7 @@ fn the_oldest_history_that_no_snapshot_keeps_goes_first() {
 }
 
 #[test]
-fn full_quotas_and_directories_without_parity_are_named() {
+fn doctor_reports_full_quotas_and_directories_without_parity() {
     let folder = scratch();
     let (up, ctl) = start(folder.path());
     ctl.ok("mkdir -p /lab/a/sub /lab/b /scratch");
@@ -103,7 +103,7 @@ fn full_quotas_and_directories_without_parity_are_named() {
 }
 
 #[test]
-fn the_audit_log_has_what_the_admin_of_a_directory_does() {
+fn audit_log_records_actions_of_directory_admin() {
     let folder = scratch();
     let (up, ctl) = start(folder.path());
     ctl.ok("mkdir -p /team/tree");

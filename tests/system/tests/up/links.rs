@@ -43,7 +43,7 @@ pub(super) fn save(up: &Up, path: &str, contents: &[u8]) {
 }
 
 #[test]
-fn names_come_and_go_and_the_last_purge_leaves_no_block() {
+fn links_are_added_and_removed_and_last_purge_frees_all_blocks() {
     let folder = scratch();
     let up = Up::start_to_collect(&folder.path().join("data"));
     let ctl = prepare(&up);
@@ -151,7 +151,7 @@ fn policies_and_snapshots_of_any_name_keep_old_versions() {
 }
 
 #[test]
-fn a_tree_comes_back_as_it_was_before_its_files_were_linked() {
+fn undelete_restores_tree_from_before_files_were_linked() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = prepare(&up);
@@ -254,7 +254,7 @@ fn linking_of(tree: &Path) -> String {
 }
 
 #[test]
-fn sync_and_rollback_turn_any_hard_links_into_those_of_the_source() {
+fn sync_and_rollback_reproduce_hard_links_of_source() {
     let folder = scratch();
     let pairs = || LINKINGS.into_iter().flat_map(|old| LINKINGS.map(|new| [old, new]));
     for pair in pairs() {

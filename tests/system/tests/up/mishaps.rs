@@ -32,7 +32,7 @@ fn blocks(ctl: &Ctl) -> u64 {
 }
 
 #[test]
-fn a_copy_does_not_get_the_disks_of_its_original() {
+fn copied_cluster_does_not_use_disks_of_original() {
     let folder = scratch();
     let disks = |site: &str| {
         ["a", "b"].map(|name| format!("--disk={}", folder.path().join(site).join(name).display()))
@@ -62,7 +62,7 @@ fn a_copy_does_not_get_the_disks_of_its_original() {
 }
 
 #[test]
-fn a_read_only_restore_runs_beside_its_cluster_and_changes_no_byte() {
+fn read_only_restore_runs_beside_cluster_and_modifies_nothing() {
     let folder = scratch();
     let data = folder.path().join("data");
     let living = Up::start(&data);
@@ -107,7 +107,7 @@ fn backup_now_replaces_damaged_backups() {
 
 /// The restore is given only a disk that stopped receiving backups early.
 #[test]
-fn newer_backups_and_their_blocks_stay_until_the_review() {
+fn newer_backups_and_their_blocks_are_kept_until_discarded() {
     let folder = scratch();
     let [data, restored] = ["data", "restored"].map(|name| folder.path().join(name));
     let up = Up::start(&data);
@@ -148,7 +148,7 @@ fn newer_backups_and_their_blocks_stay_until_the_review() {
 }
 
 #[test]
-fn the_blocks_of_the_other_line_are_erased() {
+fn blocks_of_discarded_timeline_are_erased() {
     const FILES: u64 = 5;
     let folder = scratch();
     let data = folder.path().join("data");
@@ -183,7 +183,7 @@ fn the_blocks_of_the_other_line_are_erased() {
 }
 
 #[test]
-fn what_destroys_says_when() {
+fn destructive_commands_print_the_resolved_time() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -205,7 +205,7 @@ fn what_destroys_says_when() {
 }
 
 #[test]
-fn an_older_registry_alone_is_noticed() {
+fn rollback_of_only_the_registry_is_detected() {
     let folder = scratch();
     let data = folder.path().join("data");
     Up::start(&data).stop();
@@ -226,7 +226,7 @@ fn an_older_registry_alone_is_noticed() {
 }
 
 #[test]
-fn the_requests_of_a_purge_grow_no_faster_than_the_depth() {
+fn purge_requests_grow_linearly_with_depth() {
     const DEPTH: usize = 128;
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));

@@ -57,7 +57,7 @@ fn undelete_returns_the_former_contents() {
 }
 
 #[test]
-fn it_is_a_file_of_the_present_only() {
+fn placeholder_never_appears_in_history() {
     with_cluster(async |up, client, directory| {
         let ctl = up.ctl();
         let made = directory.put_placeholder("f", &exclusive()).await.unwrap();
@@ -76,7 +76,7 @@ fn it_is_a_file_of_the_present_only() {
 }
 
 #[test]
-fn it_is_moved_exchanged_and_replaced_between_shards() {
+fn placeholder_is_moved_exchanged_and_replaced_across_shards() {
     with_cluster(async |up, client, here| {
         let mut there = here.clone();
         for n in (0..1000).map(|n| format!("/{n}")) {
@@ -102,7 +102,7 @@ fn it_is_moved_exchanged_and_replaced_between_shards() {
 }
 
 #[test]
-fn copies_of_a_tree_leave_it_out_and_keep_an_earlier_copy() {
+fn tree_copies_skip_placeholder_and_keep_earlier_copy() {
     with_cluster(async |up, _, directory| {
         let ctl = up.ctl();
         let folder = scratch();
@@ -139,7 +139,7 @@ fn copies_of_a_tree_leave_it_out_and_keep_an_earlier_copy() {
 }
 
 #[test]
-fn purging_what_was_buried_leaves_the_past_whole() {
+fn purging_buried_file_keeps_history_complete() {
     with_cluster(async |up, client, directory| {
         let kept = write_new(&directory, "kept", b"1").await;
         let then = client.now();
@@ -153,7 +153,7 @@ fn purging_what_was_buried_leaves_the_past_whole() {
 }
 
 #[test]
-fn a_writer_without_bytes_is_buried() {
+fn empty_writer_can_be_buried_and_undeleted() {
     with_cluster(async |up, _, directory| {
         let mut writer = directory.create("f", &CreateOptions::default()).await.unwrap();
         let death = writer.bury("f".into()).await.unwrap();

@@ -2,7 +2,7 @@
 //! nothing that was staged.
 
 use eggs_client::{AttributeChanges, Client, ListOptions, PublishError, Replace};
-use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::limits::LEVEL_0_4_0;
 use eggs_proto::{InodeId, Time};
 use eggs_tests::{Ctl, Up, runtime, scratch, until_level, write_private};
 
@@ -34,7 +34,7 @@ async fn exchange(client: &Client, staging: &str) {
 }
 
 #[test]
-fn the_new_tree_takes_the_place_of_the_old_one() {
+fn new_tree_replaces_old_tree() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -75,11 +75,11 @@ fn the_new_tree_takes_the_place_of_the_old_one() {
 
 /// The old tree is deleted next to the staging path, but it belongs to the history of the destination.
 #[test]
-fn a_purge_of_the_staging_directory_spares_what_was_replaced_elsewhere() {
+fn purge_of_staging_directory_keeps_history_of_destination() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
-    runtime().block_on(async { until_level(&up.client().await, LEVEL_NEEDS).await });
+    runtime().block_on(async { until_level(&up.client().await, LEVEL_0_4_0).await });
     let login = folder.path().join("login");
     write_private(&login, &ctl.add_user("ann", "none"));
     ctl.ok("mkdir /all /area");
@@ -146,7 +146,7 @@ fn a_purge_of_the_staging_directory_spares_what_was_replaced_elsewhere() {
 /// A command that is killed right after the exchange leaves the old tree at the staging path. The old tree
 /// cannot be distinguished from newly staged files, so neither is published or removed.
 #[test]
-fn what_was_exchanged_is_neither_exchanged_back_nor_removed() {
+fn interrupted_exchange_is_neither_reverted_nor_removed() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -180,7 +180,7 @@ fn what_was_exchanged_is_neither_exchanged_back_nor_removed() {
 /// A command that is killed while removing the old tree leaves the remainder under a name that marks it as
 /// replaced.
 #[test]
-fn what_is_left_of_an_old_tree_is_not_taken_for_a_new_one() {
+fn remainder_of_old_tree_is_not_mistaken_for_new_tree() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -258,7 +258,7 @@ fn no_policy_is_set_through_a_link() {
 }
 
 #[test]
-fn an_old_tree_that_is_rescued_in_the_pause_stays() {
+fn old_tree_renamed_before_its_removal_is_kept() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -309,7 +309,7 @@ fn a_program_that_walks_through_the_old_tree_finds_all_of_it() {
 }
 
 #[test]
-fn the_expiry_of_a_staging_directory_does_not_reach_what_is_published() {
+fn expiry_of_staging_directory_does_not_apply_to_published_tree() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();

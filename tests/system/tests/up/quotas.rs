@@ -65,7 +65,7 @@ fn quotas_are_set_shown_and_removed() {
 }
 
 #[test]
-fn bytes_are_refused_however_they_come() {
+fn byte_quota_applies_to_every_command() {
     let folder = scratch();
     let (_up, ctl) = limited(folder.path(), "--bytes 100K");
     ctl.ok("mkdir -p /q/sub /out/tree/below");
@@ -111,7 +111,7 @@ fn bytes_are_refused_however_they_come() {
 }
 
 #[test]
-fn names_are_refused_however_they_come() {
+fn file_quota_applies_to_every_command() {
     let folder = scratch();
     let (_up, ctl) = limited(folder.path(), "--files 101");
     fs::create_dir(folder.path().join("many")).unwrap();
@@ -163,7 +163,7 @@ async fn fill(client: &Client, prefix: String) {
 }
 
 #[test]
-fn a_client_notices_at_once_that_there_is_room_again() {
+fn client_notices_freed_quota_immediately() {
     let folder = scratch();
     let (up, ctl) = limited(folder.path(), "--bytes 256K");
     let runtime = runtime();

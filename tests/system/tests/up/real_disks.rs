@@ -105,7 +105,7 @@ impl Drop for Detached<'_> {
 }
 
 #[test]
-fn a_file_names_the_disks_of_three_hosts_in_the_background() {
+fn config_file_assigns_disks_to_three_detached_hosts() {
     let folder = scratch();
     let data = folder.path().join("data");
     let _detached = Detached(&data);
@@ -196,7 +196,7 @@ fn disks_keep_their_names_in_a_restore() {
 }
 
 #[test]
-fn a_start_that_drops_s3_or_its_address_says_so() {
+fn start_warns_when_earlier_s3_or_address_options_are_missing() {
     let folder = scratch();
     let data = folder.path().join("data");
     let mut first = program("eggsctl");

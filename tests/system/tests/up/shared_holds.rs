@@ -80,7 +80,7 @@ async fn change(client: &Client, top: &str, what: &str) {
 }
 
 #[test]
-fn a_quiet_tree_costs_no_request_and_every_change_is_seen() {
+fn idle_tree_needs_no_requests_and_every_change_is_seen() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     until_hard_links_are_allowed(&up);
@@ -115,7 +115,7 @@ fn a_quiet_tree_costs_no_request_and_every_change_is_seen() {
 /// The write delegation leaves lookups of hard links to the read delegation, which then prefetches the
 /// directory listing.
 #[test]
-fn a_client_does_not_recall_its_own_exclusive_hold() {
+fn client_does_not_recall_its_own_write_delegation() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     until_hard_links_are_allowed(&up);

@@ -84,7 +84,7 @@ fn remove_snapshots(ctl: &Ctl) {
 }
 
 #[test]
-fn a_purge_leaves_the_way_to_a_snapshot() {
+fn purge_keeps_path_to_snapshot() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -113,7 +113,7 @@ fn a_purge_leaves_the_way_to_a_snapshot() {
 }
 
 #[test]
-fn the_janitor_leaves_the_way_to_a_snapshot() {
+fn janitor_keeps_path_to_snapshot() {
     let folder = scratch();
     let up = Up::start_to_collect(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -139,7 +139,7 @@ fn the_janitor_leaves_the_way_to_a_snapshot() {
 }
 
 #[test]
-fn a_snapshot_is_named_wherever_a_time_is() {
+fn snapshot_name_is_accepted_wherever_a_time_is() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl().in_folder(folder.path());
@@ -189,7 +189,7 @@ fn a_snapshot_is_named_wherever_a_time_is() {
 }
 
 #[test]
-fn a_name_never_means_the_snapshot_of_another_directory() {
+fn snapshot_name_never_resolves_to_unrelated_directory() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -212,7 +212,7 @@ fn a_name_never_means_the_snapshot_of_another_directory() {
 }
 
 #[test]
-fn the_janitor_counts_the_way_as_pinned() {
+fn janitor_counts_path_to_snapshot_as_pinned() {
     let folder = scratch();
     let up = Up::start_to_collect_after(&folder.path().join("data"), 2);
     let ctl = up.ctl();
@@ -227,7 +227,7 @@ fn the_janitor_counts_the_way_as_pinned() {
 }
 
 #[test]
-fn a_number_without_a_unit_says_what_it_means() {
+fn number_without_unit_warns_about_its_meaning() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();

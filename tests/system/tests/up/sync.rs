@@ -32,7 +32,7 @@ fn write_at(path: &Path, contents: &[u8], second: u64) {
 }
 
 #[test]
-fn trees_become_alike_in_all_three_directions() {
+fn sync_works_into_within_and_out_of_cluster() {
     seed();
     let folder = scratch();
     let source = folder.path().join("source");
@@ -68,7 +68,7 @@ fn trees_become_alike_in_all_three_directions() {
 }
 
 #[test]
-fn what_is_left_out_and_what_is_removed() {
+fn exclude_and_delete_options_select_the_right_files() {
     let folder = scratch();
     let source = folder.path().join("source");
     for name in odd_names() {
@@ -126,7 +126,7 @@ fn what_is_left_out_and_what_is_removed() {
 }
 
 #[test]
-fn nothing_is_removed_when_not_all_could_be_read() {
+fn nothing_is_removed_if_source_was_not_fully_read() {
     let folder = scratch();
     let source = folder.path().join("source");
     fs::create_dir(&source).unwrap();
@@ -176,7 +176,7 @@ fn nothing_is_removed_when_not_all_could_be_read() {
 }
 
 #[test]
-fn a_pattern_stands_for_one_source() {
+fn source_pattern_must_match_exactly_one_path() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl().in_folder(folder.path());
@@ -228,7 +228,7 @@ fn partial_files_are_neither_copied_nor_removed() {
 }
 
 #[test]
-fn a_tree_is_measured_searched_and_drawn() {
+fn du_find_and_tree_report_on_a_tree() {
     let folder = scratch();
     let tree = folder.path().join("t");
     for (name, size) in [("a/one.log", 1000), ("a/b/two.log", 3000), ("a/b/three", 2 << 20), ("c/.hidden", 5)]

@@ -28,7 +28,7 @@ fn put(ctl: &Ctl, path: &str) {
 }
 
 #[test]
-fn in_one_tree_nobody_needs_the_coordinator() {
+fn operations_within_one_tree_bypass_the_coordinator() {
     let folder = scratch();
     let up = start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -68,7 +68,7 @@ pub fn shards(ctl: &Ctl, paths: &[String]) -> Vec<u64> {
 }
 
 #[test]
-fn directories_stay_together_unless_somebody_spreads_them() {
+fn subdirectories_stay_on_parent_shard_unless_spread() {
     let folder = scratch();
     let up = start(&folder.path().join("data"));
     let ctl = up.ctl();

@@ -108,7 +108,7 @@ async fn assert_diff_is_right(client: &Client, ctl: &Ctl, from: Time, to: Time) 
 }
 
 #[test]
-fn totals_and_differences_are_exact_before_and_after_the_janitor_and_a_kill() {
+fn totals_and_diff_stay_exact_across_janitor_runs_and_kills() {
     let folder = scratch();
     let mut rng = rng("changes");
     let runtime = runtime();
@@ -225,7 +225,7 @@ fn every_name_of_a_linked_file_follows_its_changes() {
 }
 
 #[test]
-fn people_see_where_the_space_went_and_what_brings_it_back() {
+fn space_used_by_history_is_reported_with_what_frees_it() {
     let folder = scratch();
     let up = Up::start_to_collect(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -278,7 +278,7 @@ fn totals_are_exact_without_a_janitor() {
 }
 
 #[test]
-fn stored_totals_have_every_change_up_to_their_age() {
+fn stored_totals_include_all_changes_up_to_their_timestamp() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let runtime = runtime();
@@ -309,7 +309,7 @@ fn stored_totals_have_every_change_up_to_their_age() {
 /// A child that arrives after the census is counted with zero bytes until the janitor updates it, and the
 /// census does not know that this update is pending.
 #[test]
-fn what_comes_after_a_census_has_its_size_if_it_is_counted() {
+fn entry_added_after_census_is_counted_with_its_size() {
     let folder = scratch();
     let up = Up::start_with(folder.path(), &["--no-janitor"]);
     let ctl = up.ctl();
@@ -332,7 +332,7 @@ fn what_comes_after_a_census_has_its_size_if_it_is_counted() {
 }
 
 #[test]
-fn the_past_names_the_login_that_has_ended_a_name() {
+fn history_records_which_login_removed_a_name() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     runtime().block_on(async { until_upgraded(&up.client().await).await });

@@ -35,7 +35,7 @@ fn wait_for_lost(up: &Up, count: usize) {
 }
 
 #[test]
-fn verify_finds_what_is_wrong_and_reports_it() {
+fn verify_finds_and_reports_damage() {
     let folder = scratch();
     // Run without a janitor, so that the damage is not repaired before it is checked.
     let up = Up::start_with(&folder.path().join("data"), &["--disks", "6", "--no-janitor"]);
@@ -96,7 +96,7 @@ fn verify_finds_what_is_wrong_and_reports_it() {
 /// Covers every way in which a file can enter history, so that everything `status` counts as lost has a name
 /// that can be purged.
 #[test]
-fn verify_names_what_is_lost_in_history() {
+fn verify_reports_lost_files_in_history() {
     let folder = scratch();
     let up = Up::start_with(&folder.path().join("data"), &["--disks", "6", "--no-janitor"]);
     let ctl = up.ctl();
@@ -168,7 +168,7 @@ fn verify_names_what_is_lost_in_history() {
 }
 
 #[test]
-fn sums_are_those_of_other_tools() {
+fn checksums_match_other_tools() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -204,7 +204,7 @@ fn sums_are_those_of_other_tools() {
 }
 
 #[test]
-fn why_tells_what_was_fetched_and_what_was_rebuilt() {
+fn why_reports_fetched_and_rebuilt_blocks() {
     let folder = scratch();
     let up = Up::start_with(&folder.path().join("data"), &["--disks", "6"]);
     let ctl = up.ctl();
@@ -240,7 +240,7 @@ fn why_tells_what_was_fetched_and_what_was_rebuilt() {
 }
 
 #[test]
-fn why_explains_a_read_that_fails_up_to_there() {
+fn why_explains_failed_read_up_to_the_failure() {
     let folder = scratch();
     let up = Up::start_with(&folder.path().join("data"), &["--disks", "6"]);
     let ctl = up.ctl();
@@ -274,7 +274,7 @@ fn why_explains_a_read_that_fails_up_to_there() {
 }
 
 #[test]
-fn a_restripe_ends_whatever_was_deleted() {
+fn restripe_completes_despite_deleted_entries() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();

@@ -68,7 +68,7 @@ fn batches(folder: &Path) -> BTreeMap<String, String> {
 }
 
 #[test]
-fn batches_under_kills_give_the_tree_at_each_cursor() {
+fn batches_reproduce_tree_at_each_cursor_despite_kills() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl().in_folder(folder.path());
@@ -131,7 +131,7 @@ fn wait_for(watch: &Process, words: &str) {
 }
 
 #[test]
-fn a_watch_waits_for_its_cluster_and_ends_before_a_gap() {
+fn watch_survives_outage_and_fails_on_history_gap() {
     let folder = scratch();
     let mut up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl().in_folder(folder.path());

@@ -37,7 +37,7 @@ fn hosts_are_upgraded_one_by_one_under_load() {
 }
 
 #[test]
-fn a_host_goes_back_under_load() {
+fn host_can_be_downgraded_under_load() {
     with_release("0.1.0", |network, old, folder| {
         let mut upgrade = Upgrade::begin(start(folder, network, old), old, None);
         upgrade.install(1, None);
@@ -51,7 +51,7 @@ fn a_host_goes_back_under_load() {
 }
 
 #[test]
-fn hosts_of_0_2_0_and_of_today_get_the_level_that_all_know() {
+fn mixed_0_2_0_and_current_hosts_use_highest_common_level() {
     let between = old_programs("0.2.0");
     with_release("0.1.0", |network, old, folder| {
         let runtime = runtime();
@@ -69,7 +69,7 @@ fn hosts_of_0_2_0_and_of_today_get_the_level_that_all_know() {
 }
 
 #[test]
-fn an_upgraded_cluster_does_what_is_new_and_can_be_closed() {
+fn upgraded_cluster_supports_new_features_and_can_be_closed() {
     with_release("0.1.0", |network, old, folder| {
         let runtime = runtime();
         let mut hosts = start(folder, network, old);

@@ -52,7 +52,7 @@ fn hosts_are_upgraded_one_by_one_under_load() {
 }
 
 #[test]
-fn its_block_services_and_clients_work_after_the_switch() {
+fn old_block_services_and_clients_work_after_level_switch() {
     with_release("0.2.0", |network, old, folder| {
         let (runtime, (mut hosts, _)) = (runtime(), create_closed(folder, network, old));
         for host in 0..HOSTS {
@@ -77,7 +77,7 @@ fn its_block_services_and_clients_work_after_the_switch() {
 }
 
 #[test]
-fn a_host_goes_back_under_load() {
+fn host_can_be_downgraded_under_load() {
     with_release("0.2.0", |network, old, folder| {
         let (hosts, login) = create_closed(folder, network, old);
         let mut upgrade = Upgrade::begin(hosts, old, Some(login));

@@ -2,7 +2,7 @@
 //! after the switch to level 5.
 
 use eggs_daemon::VERSION;
-use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::limits::LEVEL_0_4_0;
 use eggs_tests::{Ctl, runtime, until_level, until_upgraded};
 
 use super::{Upgrade, an_earlier_version_is_refused, create_closed, formats, from_0_3_0, with_release};
@@ -31,7 +31,7 @@ pub fn assert_filled(ctl: &Ctl, directory: &str) {
 fn hosts_are_upgraded_one_by_one_under_load() {
     with_release("0.4.0", |network, old, folder| {
         let (hosts, login) = create_closed(folder, network, old);
-        runtime().block_on(async { until_level(&hosts.client().await, LEVEL_NEEDS).await });
+        runtime().block_on(async { until_level(&hosts.client().await, LEVEL_0_4_0).await });
         let ctl = hosts.ctl();
         let old_ctl = ctl.with_programs(old);
         fill(&old_ctl, "/before");

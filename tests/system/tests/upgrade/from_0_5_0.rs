@@ -2,7 +2,7 @@
 //! switches to level 6.
 
 use eggs_daemon::VERSION;
-use eggs_proto::limits::LEVEL_DRIVES;
+use eggs_proto::limits::LEVEL_0_5_0;
 use eggs_tests::{
     Ctl, Process, TOO_LONG, Up, bytes, old_programs, runtime, scratch, until, until_level, until_upgraded,
 };
@@ -29,7 +29,7 @@ fn assert_filled(ctl: &Ctl, directory: &str) {
 fn hosts_are_upgraded_one_by_one_under_load() {
     with_release("0.5.0", |network, old, folder| {
         let (hosts, login) = create_closed(folder, network, old);
-        runtime().block_on(async { until_level(&hosts.client().await, LEVEL_DRIVES).await });
+        runtime().block_on(async { until_level(&hosts.client().await, LEVEL_0_5_0).await });
         let ctl = hosts.ctl();
         let old_ctl = ctl.with_programs(old);
         fill(&old_ctl, "/before");
@@ -64,7 +64,7 @@ fn hosts_are_upgraded_one_by_one_under_load() {
 /// Version 0.5.0 permanently closed a disk that had been offline, and reported a single copy of each file as
 /// healthy.
 #[test]
-fn a_mirror_that_0_5_0_has_ended_is_reported_and_restored() {
+fn mirror_degraded_by_0_5_0_is_reported_and_restored() {
     let folder = scratch();
     let data = folder.path().join("data");
     let contents = bytes(700_000, 1);

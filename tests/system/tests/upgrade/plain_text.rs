@@ -10,7 +10,7 @@ use super::{HOSTS, install};
 use crate::root::encrypted::{secret_of, store};
 
 #[test]
-fn hosts_of_0_1_0_go_on_in_plain_text() {
+fn plain_text_is_used_only_with_0_1_0_hosts() {
     super::with_release("0.1.0", go_on_in_plain_text);
 }
 

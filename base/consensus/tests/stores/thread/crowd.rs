@@ -65,7 +65,7 @@ async fn thread_pool_preserves_the_order_within_each_group() {
         assert_eq!(row(&handle, group).await, "ab");
     }
     let has_cores = std::thread::available_parallelism().unwrap().get() > 1;
-    let expected = if has_cores { "meta-crew" } else { "test-consensus" };
+    let expected = if has_cores { "meta-pool" } else { "test-consensus" };
     assert_eq!(*threads.lock(), vec![expected; 5 * usize::from(GROUPS)]);
     runner.stop();
 }

@@ -197,7 +197,7 @@ fn asked(world: &Rc<MockCluster>) -> Vec<String> {
 }
 
 #[test]
-fn an_overloaded_leader_is_waited_for_beyond_the_timeout() {
+fn overloaded_leader_extends_the_timeout() {
     let timeout = Duration::from_secs(2);
     let over = Duration::from_secs(60);
     let ask_with = |answer, renewal| {
@@ -237,7 +237,7 @@ fn hints_are_followed_and_remembered() {
 }
 
 #[test]
-fn a_silent_replica_delays_a_request_and_no_more() {
+fn silent_replica_only_delays_the_request() {
     let world = world(&[("a:1", MockReplicaBehavior::Silent), ("b:1", MockReplicaBehavior::Answers(7))]);
     assert_eq!(run(&world, 10 * LONG_SILENCE).unwrap(), 7);
     assert_eq!(asked(&world), ["a:1", "b:1"]);
@@ -245,7 +245,7 @@ fn a_silent_replica_delays_a_request_and_no_more() {
 }
 
 #[test]
-fn a_busy_leader_is_asked_again_after_pauses() {
+fn busy_leader_is_retried_with_backoff() {
     let world = world(&[
         ("a:1", MockReplicaBehavior::AnswersFrom(LONG_SILENCE, 7)),
         ("b:1", MockReplicaBehavior::Names(Some("a:1"))),
@@ -256,7 +256,7 @@ fn a_busy_leader_is_asked_again_after_pauses() {
 }
 
 #[test]
-fn a_leader_that_is_elected_or_back_is_found_within_a_pause() {
+fn new_or_recovered_leader_is_found_within_one_pause() {
     let at = 5 * LONG_SILENCE;
     let never = Duration::MAX;
     for (back_at, elected_at) in [(at, never), (never, at)] {
@@ -274,13 +274,13 @@ fn a_leader_that_is_elected_or_back_is_found_within_a_pause() {
 /// The timeout always cuts off the last attempt, so the replies to earlier attempts are more useful to the
 /// user.
 #[test]
-fn a_silence_that_just_began_says_less_than_the_answers_before_it() {
+fn error_prefers_earlier_replies_over_a_brief_silence() {
     let world = world(&[("a:1", MockReplicaBehavior::SilentFrom(LONG_SILENCE + LONG_SILENCE / 2))]);
     assert_eq!(run(&world, 2 * LONG_SILENCE).unwrap_err().why().unwrap(), "a:1: not me");
 }
 
 #[test]
-fn without_an_answer_every_replica_is_named_with_its_words() {
+fn timeout_error_lists_each_replicas_last_reply() {
     // `c:1` is not in the settings, and is unreachable.
     let world =
         world(&[("a:1", MockReplicaBehavior::Names(Some("c:1"))), ("b:1", MockReplicaBehavior::Silent)]);
@@ -296,7 +296,7 @@ fn without_an_answer_every_replica_is_named_with_its_words() {
 }
 
 #[test]
-fn the_words_about_an_unreachable_replica_say_most() {
+fn error_prefers_the_unreachable_replica() {
     let world = world(&[
         ("a:1", MockReplicaBehavior::Names(None)),
         ("b:1", MockReplicaBehavior::Names(None)),
@@ -311,7 +311,7 @@ fn the_words_about_an_unreachable_replica_say_most() {
 }
 
 #[test]
-fn a_replica_that_refuses_everything_is_believed_only_if_all_do() {
+fn blanket_refusal_is_final_only_if_all_replicas_refuse() {
     let refuses = ("a:1", MockReplicaBehavior::Refuses);
     let answers = ("b:1", MockReplicaBehavior::Answers(7));
     for strategy in
@@ -330,7 +330,7 @@ fn a_replica_that_refuses_everything_is_believed_only_if_all_do() {
 
 /// A host was removed, and its address now belongs to another cluster.
 #[test]
-fn a_replica_of_another_cluster_is_not_taken_for_the_leader_during_an_election() {
+fn foreign_replica_is_not_mistaken_for_leader_during_election() {
     let world = world(&[
         ("a:1", MockReplicaBehavior::Names(None)),
         ("b:1", MockReplicaBehavior::Names(None)),
@@ -345,14 +345,14 @@ fn a_replica_of_another_cluster_is_not_taken_for_the_leader_during_an_election()
 }
 
 #[test]
-fn a_refusal_that_every_replica_gives_does_not_show_who_leads() {
+fn generic_refusal_does_not_identify_the_leader() {
     let world = world(&[("a:1", MockReplicaBehavior::Denies), ("b:1", MockReplicaBehavior::Answers(7))]);
     assert_eq!(run_in(&world, Strategy::Once, LONG_SILENCE).unwrap(), 1);
     assert_eq!(world.leaders.borrow().leader(GroupId::SHUCKLE), None);
 }
 
 #[test]
-fn one_by_one_a_replica_that_was_elected_since_is_asked_again() {
+fn sequential_search_retries_a_newly_elected_replica() {
     let world = world(&[
         ("a:1", MockReplicaBehavior::LeadsFrom(2 * MILLISECOND, 7)),
         ("b:1", MockReplicaBehavior::Names(Some("a:1"))),
@@ -367,7 +367,7 @@ fn one_by_one_a_replica_that_was_elected_since_is_asked_again() {
 }
 
 #[test]
-fn replicas_that_name_each_other_are_asked_a_few_times_or_with_pauses() {
+fn circular_hints_cause_only_bounded_retries() {
     let world = world(&[
         ("a:1", MockReplicaBehavior::Names(Some("b:1"))),
         ("b:1", MockReplicaBehavior::Names(Some("a:1"))),
@@ -382,7 +382,7 @@ fn replicas_that_name_each_other_are_asked_a_few_times_or_with_pauses() {
 }
 
 #[test]
-fn one_by_one_a_replica_that_was_unreachable_just_now_is_waited_for() {
+fn sequential_search_waits_for_a_recently_unreachable_replica() {
     let world = world(&[("a:1", MockReplicaBehavior::Answers(7))]);
     world.replies.borrow_mut().clear();
     for strategy in [Strategy::Once, Strategy::OneByOne(MILLISECOND, MILLISECOND)] {
@@ -396,7 +396,7 @@ fn one_by_one_a_replica_that_was_unreachable_just_now_is_waited_for() {
 }
 
 #[test]
-fn hints_that_lie_lead_nowhere_for_long() {
+fn chain_of_false_hints_is_bounded() {
     let world = world(&[("a:1", MockReplicaBehavior::Names(Some("s:1")))]);
     for (stranger, next) in [("s:1", "s:2"), ("s:2", "s:3"), ("s:3", "s:4"), ("s:4", "s:5")] {
         world.replies.borrow_mut().insert(stranger, MockReplicaBehavior::Names(Some(next)));
@@ -406,7 +406,7 @@ fn hints_that_lie_lead_nowhere_for_long() {
 }
 
 #[test]
-fn hints_that_are_no_addresses_are_not_followed() {
+fn malformed_hints_are_ignored() {
     let world = world(&[
         ("a:1", MockReplicaBehavior::Names(Some("me@c:1"))),
         ("b:1", MockReplicaBehavior::Answers(7)),
@@ -420,7 +420,7 @@ const STRATEGIES: [Strategy; 3] =
 
 /// CL-18. `b:1` is on the client's host, so it cannot reach the leader either.
 #[test]
-fn requests_go_around_a_leader_that_is_out_of_reach_and_straight_to_it_afterwards() {
+fn requests_are_relayed_only_while_leader_is_unreachable() {
     let cut_off = ("a:1", MockReplicaBehavior::BackAt(Duration::MAX, 0));
     let replicas =
         [cut_off, ("b:1", MockReplicaBehavior::Names(None)), ("c:1", MockReplicaBehavior::Relays("a:1", 7))];
@@ -448,7 +448,7 @@ fn requests_go_around_a_leader_that_is_out_of_reach_and_straight_to_it_afterward
 }
 
 #[test]
-fn one_address_in_the_settings_is_enough_to_get_around_the_leader() {
+fn one_configured_address_suffices_to_relay_to_the_leader() {
     for strategy in STRATEGIES {
         let world = world(&[("c:1", MockReplicaBehavior::Relays("a:1", 7))]);
         assert_eq!(run_in(&world, strategy, LONG_SILENCE).unwrap(), 7);
@@ -459,7 +459,7 @@ fn one_address_in_the_settings_is_enough_to_get_around_the_leader() {
 }
 
 #[test]
-fn a_leader_that_is_only_slow_gets_a_request_once_also_while_another_host_is_away() {
+fn slow_leader_gets_no_relayed_duplicate_while_another_host_is_offline() {
     let away = ("a:1", MockReplicaBehavior::BackAt(Duration::MAX, 0));
     let world = world(&[
         away,

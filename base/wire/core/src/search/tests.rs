@@ -28,7 +28,7 @@ fn next(search: &mut Search, places: &[Arc<str>], now: Duration) -> Next {
 }
 
 #[test]
-fn a_hint_is_followed_at_once() {
+fn hint_is_followed_immediately() {
     let mut search = search();
     let places = places(&["a", "b", "c"]);
     assert_eq!(next(&mut search, &places, START), ask("a"));
@@ -38,7 +38,7 @@ fn a_hint_is_followed_at_once() {
 }
 
 #[test]
-fn without_a_hint_the_others_are_asked_and_then_there_is_a_pause() {
+fn search_pauses_after_trying_every_replica() {
     let mut search = search();
     let places = places(&["a", "b", "c"]);
     for name in ["a", "b", "c"] {
@@ -53,7 +53,7 @@ fn without_a_hint_the_others_are_asked_and_then_there_is_a_pause() {
 }
 
 #[test]
-fn while_one_is_silent_another_is_asked() {
+fn another_replica_is_tried_while_one_is_silent() {
     let mut search = search();
     let places = places(&["a", "b", "c"]);
     assert_eq!(next(&mut search, &places, START), ask("a"));
@@ -71,7 +71,7 @@ fn while_one_is_silent_another_is_asked() {
 }
 
 #[test]
-fn while_there_is_an_election_the_others_are_asked_often() {
+fn replicas_are_polled_often_during_an_election() {
     let mut search = search();
     let places = places(&["a", "b"]);
     assert_eq!(next(&mut search, &places, START), ask("a"));
@@ -83,7 +83,7 @@ fn while_there_is_an_election_the_others_are_asked_often() {
 }
 
 #[test]
-fn one_that_was_unreachable_just_now_comes_last_even_when_hinted_at() {
+fn recently_unreachable_replica_comes_last_even_if_hinted() {
     let mut search = search();
     let places = places(&["b", "c", "a"]);
     let trusted = |name: &str| name != "a";
@@ -100,7 +100,7 @@ fn one_that_was_unreachable_just_now_comes_last_even_when_hinted_at() {
 }
 
 #[test]
-fn hints_that_lie_lead_nowhere_for_long() {
+fn chain_of_false_hints_is_bounded() {
     let mut search = search();
     let places = places(&["a"]);
     let mut asked = 0;
@@ -117,7 +117,7 @@ fn hints_that_lie_lead_nowhere_for_long() {
 }
 
 #[test]
-fn a_place_that_says_later_is_asked_again_and_after_a_while_the_others() {
+fn busy_replica_is_retried_and_others_are_tried_occasionally() {
     let mut search = search();
     let places = places(&["a", "b"]);
     let mut now = START;
@@ -137,7 +137,7 @@ fn a_place_that_says_later_is_asked_again_and_after_a_while_the_others() {
 }
 
 #[test]
-fn one_place_or_none_is_asked_for_ever_with_pauses() {
+fn search_with_one_or_no_replica_retries_forever_with_pauses() {
     let none: Vec<Arc<str>> = Vec::new();
     let mut search = search();
     assert!(matches!(next(&mut search, &none, START), Next::Pause(wake) if wake > START));

@@ -76,7 +76,7 @@ pub fn asked(root: &Command, line: &str) -> Option<CompletionRequest> {
     let files = kind == CompletionKind::Path && matches!(command.get_name(), "put" | "get") && operands > 0;
     match kind {
         CompletionKind::Path | CompletionKind::Deleted if last[lead..].starts_with(IN_CLUSTER) => {
-            lead += IN_CLUSTER.len()
+            lead += IN_CLUSTER.len();
         }
         CompletionKind::Path if command.get_name() == "sync" => return None,
         // The word is a subcommand, or a local file whose path may be relative.
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_a_line_is_understood() {
+    fn last_word_is_classified() {
         let root = root();
         for (line, kind, lead, typed) in [
             ("eggsctl ls /da", CompletionKind::Path, "", "/da"),
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_offered_beside_names_where_both_fit() {
+    fn local_files_are_offered_only_where_valid() {
         let root = root();
         let files = |line| asked(&root, line).map(|asked| asked.files);
         assert_eq!(files("eggsctl put /a"), None, "only files");
@@ -260,7 +260,7 @@ mod tests {
     /// Arguments are recognised by their value name, so a path argument with an unexpected value name would
     /// not be completed. fish also needs each such option to be listed.
     #[test]
-    fn all_that_takes_names_is_completed() {
+    fn every_path_argument_and_name_option_is_completed() {
         let root = root();
         let fish = include_str!("../completions/names.fish");
         let (mut waiting, mut paths): (Vec<&Command>, u32) = (root.get_subcommands().collect(), 0);

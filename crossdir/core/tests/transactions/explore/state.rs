@@ -606,7 +606,7 @@ impl State {
             match output {
                 Output::Answer { transaction, reply } => self.answered(transaction, reply),
                 Output::Propose(command) => {
-                    self.post(MessageBody::Proposal(command), self.clock, false, false)
+                    self.post(MessageBody::Proposal(command), self.clock, false, false);
                 }
                 request => {
                     let moot = self.is_moot(&request);

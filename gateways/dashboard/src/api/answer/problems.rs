@@ -181,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_silent_disk_has_a_place_a_time_and_a_button() {
+    fn card_for_down_disk_has_location_time_and_action() {
         let mut map = map();
         map.block_services[1].id = 1;
         (map.block_services[0].flags, map.block_services[0].last_seen) = (flags::STALE, 7);
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn the_card_of_an_export_keeps_its_id_when_another_ends() {
+    fn export_card_keeps_its_id_when_another_disappears() {
         let export = |id| eggs_proto::pb::Export {
             id,
             path: "/x".into(),

@@ -214,7 +214,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_zip_has_more_entries_than_its_first_format_can_count() {
+    async fn zip64_supports_more_than_65535_entries() {
         const ENTRIES: u64 = 66_000;
         let outbox = Outbox { bytes: Arc::default(), browser: mpsc::channel(1).0 };
         let mut writer = ZipArchiveWriter::new(outbox.clone());

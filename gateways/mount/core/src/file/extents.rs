@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_byte_is_found_where_it_was_written_last() {
+    fn lookup_returns_the_latest_write_of_every_byte() {
         let ranges = (0..5).flat_map(|start| (start + 1..=5).map(move |end| start..end)).collect::<Vec<_>>();
         for case in 0..ranges.len().pow(4) {
             let [writes @ .., read] =
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_in_order_are_one_extent() {
+    fn sequential_writes_merge_into_one_extent() {
         let mut extents = Extents::default();
         (0..9).for_each(|at| extents.insert(ChunkExtent { range: at + 5..at + 6, chunk: 0, at }));
         assert_eq!(extents.count(), 1);

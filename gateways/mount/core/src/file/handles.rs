@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn who_closes_decides() {
+    fn publication_depends_on_how_the_closing_process_ends() {
         let itself = Opener { creates: true, ..Opener::default() };
         let appends = Opener { appends: true, ..Opener::default() };
         let kept = (CloseAction::Publish, ReleaseOutcome::Nothing);
@@ -403,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn a_child_that_inherited_the_file_leaves_it_to_the_process_that_opened_it() {
+    fn child_closing_an_inherited_descriptor_does_not_publish() {
         let mut handles = guarded();
         handles.open(FILE, Opener { thread: 7, writes: true, creates: true, ..Opener::default() });
         handles.changed(Some(FILE), true);
@@ -430,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn output_is_kept_whoever_has_redirected_it_and_closes_first() {
+    fn redirected_output_is_kept_regardless_of_close_order() {
         // A parent opens the file for a server. The server's first descriptor is closed during exec, and the
         // parent closes its own at about the same time.
         let in_exec = Closer::InExec { has_another: true };
@@ -456,7 +456,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mount_that_ends_leaves_no_file_half_way() {
+    fn unmount_does_not_publish_partially_written_files() {
         for (appends, is_redirected, left) in [
             (false, false, ReleaseOutcome::PartialWrites),
             (false, true, ReleaseOutcome::PartialWrites),
@@ -474,7 +474,7 @@ mod tests {
     }
 
     #[test]
-    fn output_of_a_program_that_was_stopped_just_before_is_kept() {
+    fn output_of_a_program_stopped_before_unmount_is_kept() {
         let mut handles = guarded();
         handles.open(FILE, Opener { thread: 7, writes: true, ..Opener::default() });
         assert_eq!(handles.close(FILE, HAS_ANOTHER, false), CloseAction::Later);
@@ -485,7 +485,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_started_a_child_can_still_leave_a_file_half_way() {
+    fn close_by_a_child_does_not_mark_partial_writes_as_complete() {
         for closer in [IN_EXEC, CHILD] {
             let mut handles = guarded();
             handles.open(FILE, Opener { thread: 7, writes: true, ..Opener::default() });
@@ -497,7 +497,7 @@ mod tests {
     }
 
     #[test]
-    fn a_close_does_not_publish_what_another_writer_left_half_way() {
+    fn close_does_not_publish_partial_writes_of_another_writer() {
         let mut handles = guarded();
         let other = HandleId(2);
         for handle in [FILE, other] {

@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_that_are_near_each_other_are_read_together() {
+    fn nearby_parts_are_fetched_in_one_read() {
         let stage = Origin::Stage(StageId(1));
         let parts = [
             part(0..10, Origin::Base, 0),

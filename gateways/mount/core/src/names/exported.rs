@@ -44,7 +44,7 @@ impl Names {
     }
 
     /// Returns the files that were seen under a new name since the last call.
-    pub fn take_sightings(&mut self) -> Vec<FileObservation> {
+    pub fn take_observations(&mut self) -> Vec<FileObservation> {
         self.nodes.observations.as_mut().map(std::mem::take).unwrap_or_default()
     }
 

@@ -216,7 +216,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_fits_between_a_name_and_what_sorts_before_it() {
+    fn just_before_returns_the_immediate_predecessor() {
         let longest = [b"ab".as_slice(), &[u8::MAX; NAME_BYTES_MAX - 2]].concat();
         for (name, other) in [("b", "a\u{10ffff}"), ("ac", "ab\u{10ffff}"), ("a\u{1}", "a"), ("b0", "b")] {
             let before = just_before(&Bytes::from(name));

@@ -259,7 +259,7 @@ impl Names {
     pub(super) fn let_go(&mut self, handle: HandleId) {
         match self.opened.remove(&handle) {
             Some(OpenFileEntry { node, writes: true, .. }) => {
-                self.outputs.push(Output::Release { node, handle })
+                self.outputs.push(Output::Release { node, handle });
             }
             Some(OpenFileEntry { node, writes: false, .. }) => {
                 if let Some(following) = self.nodes.get_mut(node).and_then(|node| node.following.as_mut()) {

@@ -45,7 +45,7 @@ mod tests {
     use eggs_proto::InodeId;
 
     #[test]
-    fn changes_are_known_or_assumed() {
+    fn names_count_as_changed_once_the_record_overflows() {
         let place = |n: u64| NameInDir { directory: InodeId::ROOT, name: n.to_string().into() };
         let mut recent = RecentNames::default();
         recent.note(1, place(1));

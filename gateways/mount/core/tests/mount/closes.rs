@@ -64,7 +64,7 @@ fn changed(is_same_file: bool) -> Event {
 }
 
 #[test]
-fn a_close_does_not_publish_what_another_program_still_writes() {
+fn close_does_not_publish_while_another_program_is_writing() {
     let mut core = FileCore::new(Some(version(1, 9)), RULES);
     let [writer, other] = [HandleId(1), HandleId(2)];
     for (handle, thread) in [(writer, 7), (other, 8)] {
@@ -83,7 +83,7 @@ fn a_close_does_not_publish_what_another_program_still_writes() {
 }
 
 #[test]
-fn a_close_that_has_failed_does_not_replace_newer_contents_later() {
+fn failed_close_does_not_overwrite_newer_contents_later() {
     for (appends, has_failed, is_published) in
         [(false, false, true), (false, true, false), (true, true, true)]
     {
@@ -100,7 +100,7 @@ fn a_close_that_has_failed_does_not_replace_newer_contents_later() {
 }
 
 #[test]
-fn what_no_program_waits_for_does_not_replace_newer_contents_after_an_outage() {
+fn delayed_background_publication_does_not_overwrite_newer_contents() {
     for is_delayed in [false, true] {
         let mut core = written(9, false);
         // A descriptor closed by `exec` is published on release.
@@ -115,7 +115,7 @@ fn what_no_program_waits_for_does_not_replace_newer_contents_after_an_outage() {
 }
 
 #[test]
-fn a_program_whose_close_has_failed_can_save_the_file_again() {
+fn file_can_be_saved_again_after_a_failed_close() {
     let mut core = closed(false);
     quietly(&mut core, Event::GaveUp { request: CLOSE });
     // Another descriptor is still open. The written data is kept, and the next close is newer than the other
@@ -126,7 +126,7 @@ fn a_program_whose_close_has_failed_can_save_the_file_again() {
 }
 
 #[test]
-fn what_was_written_to_a_file_that_was_replaced_can_be_undeleted() {
+fn writes_to_a_replaced_file_can_be_undeleted() {
     // The program waits for its close, and then releases the file.
     let mut core = closed(false);
     let outputs = core.step(changed(false));
@@ -140,14 +140,14 @@ fn what_was_written_to_a_file_that_was_replaced_can_be_undeleted() {
 }
 
 #[test]
-fn exec_waits_for_no_publication() {
+fn exec_does_not_wait_for_a_publication() {
     let mut core = closed(false);
     let answer = [Output::Reply { request: RequestId(3), result: Ok(()) }];
     assert_eq!(close(&mut core, RequestId(3), Closer::InExec { has_another: false }), answer);
 }
 
 #[test]
-fn logs_are_published_as_often_as_they_are_worth_a_copy() {
+fn log_publication_interval_grows_with_file_size() {
     for (size, since, is_due) in [
         (10, 0, true),
         (1000, 59, false),
@@ -166,7 +166,7 @@ fn logs_are_published_as_often_as_they_are_worth_a_copy() {
 }
 
 #[test]
-fn a_log_that_was_refused_is_tried_again() {
+fn refused_log_publication_is_retried() {
     let mut core = written(1000, true);
     let due = |since| Event::LogsDue { since: Duration::from_secs(since), shares: false };
     assert!(publishes(&core.step(due(60))));
@@ -192,7 +192,7 @@ fn write(core: &mut FileCore) {
 }
 
 #[test]
-fn a_killed_writer_keeps_what_it_wrote_unless_that_destroys_older_contents() {
+fn writes_of_a_killed_writer_are_kept_unless_they_destroy_older_contents() {
     for (size, is_synced, whole_files, is_kept) in [
         (None, false, false, true),
         (Some(0), false, false, true),
@@ -221,7 +221,7 @@ fn a_killed_writer_keeps_what_it_wrote_unless_that_destroys_older_contents() {
 }
 
 #[test]
-fn an_unknown_closer_publishes_no_empty_version() {
+fn close_by_an_unknown_process_does_not_publish_an_empty_file() {
     for size in [None, Some(9)] {
         let mut core = emptied(size, RULES);
         assert!(!publishes(&close(&mut core, CLOSE, Closer::Unknown)));
@@ -235,21 +235,21 @@ fn an_unknown_closer_publishes_no_empty_version() {
 }
 
 #[test]
-fn an_empty_file_that_another_host_has_removed_is_closed_without_an_error() {
+fn closing_an_empty_file_removed_by_another_host_succeeds() {
     let mut core = emptied(None, RULES);
     assert!(publishes(&close(&mut core, CLOSE, Closer::DONE)));
     assert_eq!(core.step(Event::Changed(None)), [Output::Reply { request: CLOSE, result: Ok(()) }]);
 }
 
 #[test]
-fn a_program_that_is_killed_in_its_open_destroys_nothing() {
+fn program_killed_during_open_leaves_existing_contents_intact() {
     let release = |mut core: FileCore| core.step(Event::Released { request: RELEASE, handle: FILE });
     assert!(!publishes(&release(emptied(Some(9), RULES))));
     assert!(release(emptied(None, Rules { whole_files: true, ..RULES })).contains(&Output::Remove));
 }
 
 #[test]
-fn a_file_without_a_name_is_published_only_when_it_gets_one_that_is_free() {
+fn unnamed_file_is_published_only_when_linked_to_a_free_name() {
     let mut core = FileCore::unnamed(RULES);
     let opener = Opener { thread: 7, writes: true, creates: true, ..Opener::default() };
     quietly(&mut core, Event::Opened { handle: FILE, opener });
@@ -284,7 +284,7 @@ fn shown(core: &mut FileCore, rounds: &[&[&[u8]]]) -> String {
 }
 
 #[test]
-fn output_is_shown_while_it_grows_and_a_copy_is_not() {
+fn program_output_is_published_while_growing_but_copies_are_not() {
     let text = LINE.repeat(2000);
     let buffer = &text[..4096];
     let block = &text[..16384];
@@ -305,7 +305,7 @@ fn output_is_shown_while_it_grows_and_a_copy_is_not() {
 }
 
 #[test]
-fn output_replaces_older_contents_for_good_only_if_it_keeps_growing_or_is_saved() {
+fn preview_becomes_final_only_after_more_output_sync_or_close() {
     let previewed = || {
         let mut core = emptied(Some(9), RULES);
         assert_eq!(shown(&mut core, &[&[LINE], &[]]), "+-");

@@ -778,7 +778,7 @@ impl Drop for Seed {
 
 #[test]
 #[ignore = "in the full suite"]
-fn whatever_happens_nothing_is_lost_and_nothing_else_is_changed() {
+fn random_schedules_match_the_model() {
     let alone = std::env::var("EGGS_TEST_SEED").ok().and_then(|seed| seed.parse().ok());
     let seeds = alone.map_or(0..10_000, |seed: u64| seed..seed + 1);
     for seed in seeds {

@@ -106,7 +106,7 @@ fn holding() -> Host {
 }
 
 #[test]
-fn an_unlocked_range_is_kept_and_goes_back_after_a_publication() {
+fn unlocked_range_is_cached_then_released_after_publication() {
     let mut host = holding();
     host.step(Event::Flushed(LockOwner(1)));
     assert_eq!((host.ask(2, Try, ALL), host.ask(2, Unlock, ALL), host.running), (GRANTED, GRANTED, None));
@@ -115,7 +115,7 @@ fn an_unlocked_range_is_kept_and_goes_back_after_a_publication() {
 }
 
 #[test]
-fn another_host_comes_before_the_next_program_of_this_one() {
+fn waiting_remote_host_has_priority_over_local_waiters() {
     let mut host = holding();
     assert_eq!(host.call(2, Wait, ALL), None);
     host.step(Event::Wanted(ALL));
@@ -128,7 +128,7 @@ fn another_host_comes_before_the_next_program_of_this_one() {
 }
 
 #[test]
-fn a_second_node_of_the_file_meets_the_lock_and_is_refreshed() {
+fn lock_applies_to_a_second_node_which_is_refreshed() {
     let mut host = Host { node: 1, ..holding() };
     assert_eq!(host.ask(2, Try, ALL), Some(Err(Errno::AGAIN)));
     host.step(Event::Released(HandleId(1)));
@@ -137,7 +137,7 @@ fn a_second_node_of_the_file_meets_the_lock_and_is_refreshed() {
 }
 
 #[test]
-fn a_file_in_doubt_is_refreshed_for_the_next_program_of_this_host() {
+fn possibly_stale_file_is_refreshed_for_the_next_local_holder() {
     let mut host = holding();
     assert_eq!(host.call(2, Wait, ALL), None);
     host.locks.doubt(KEY);
@@ -158,7 +158,7 @@ fn an_interrupted_call_leaves_the_queue() {
 }
 
 #[test]
-fn a_signal_ends_only_a_call_that_waits_for_a_holder() {
+fn signal_interrupts_only_calls_blocked_by_a_holder() {
     for action in [Test, Try, Wait] {
         for is_taken in [false, true] {
             let undisturbed = Host { is_taken, ..Host::default() }.call(1, action, ALL);
@@ -174,7 +174,7 @@ fn a_signal_ends_only_a_call_that_waits_for_a_holder() {
 }
 
 #[test]
-fn a_signal_ends_a_call_that_shares_the_queued_request_of_another() {
+fn signal_interrupts_a_call_sharing_a_queued_request() {
     let mut host = Host { is_taken: true, ..Host::default() };
     assert_eq!(host.call(1, Wait, ALL), None);
     assert_eq!(host.call(2, Wait, ALL), None);
@@ -183,7 +183,7 @@ fn a_signal_ends_a_call_that_shares_the_queued_request_of_another() {
 }
 
 #[test]
-fn a_request_without_an_answer_is_undone() {
+fn timed_out_lock_request_is_rolled_back() {
     let mut host = Host::default();
     host.ask(1, Wait, ALL);
     host.running = None;
@@ -193,7 +193,7 @@ fn a_request_without_an_answer_is_undone() {
 }
 
 #[test]
-fn a_circle_of_waiters_is_refused() {
+fn local_deadlock_returns_edeadlk() {
     let mut host = Host::default();
     let byte = |n| range(n, n, Exclusive);
     (0..3).for_each(|n| assert_eq!(host.call(n, Wait, byte(n)), GRANTED));
@@ -202,7 +202,7 @@ fn a_circle_of_waiters_is_refused() {
 }
 
 #[test]
-fn nothing_is_granted_under_a_lease_that_is_in_doubt_or_lost() {
+fn no_lock_is_granted_under_an_untrusted_or_lost_lease() {
     let mut host = Host { is_in_doubt: true, ..holding() };
     assert_eq!((host.ask(1, Try, range(0, 9, Shared)), host.running), (None, Some(Job::Confirm)));
     host.step(Event::LeaseEnded);
@@ -219,7 +219,7 @@ fn nothing_is_granted_under_a_lease_that_is_in_doubt_or_lost() {
 }
 
 #[test]
-fn shared_memory_stays_on_one_host() {
+fn shared_memory_lock_is_exclusive_across_hosts() {
     let probe = range(3, 3, Exclusive);
     let stay = range(3, 3, Shared);
     let mut host = Host::default();
@@ -236,7 +236,7 @@ fn shared_memory_stays_on_one_host() {
 
 proptest! {
     #[test]
-    fn ranges_split_and_merge_as_single_bytes_do(
+    fn range_locks_match_a_per_byte_model(
         calls in prop::collection::vec((0..3usize, 0..3usize, 0..BYTES - 1, 1..6usize, any::<bool>()), 1..40),
     ) {
         let mut host = Host::default();

@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_hanging_read_is_given_up_and_keeps_writes_away_until_it_ends() {
+    async fn hung_read_times_out_and_blocks_writes_until_it_finishes() {
         let disk = StagingDisk::new(PathBuf::new(), Duration::from_millis(10));
         let (release, released) = std::sync::mpsc::channel();
         let read = disk.read(move || released.recv().map_err(io::Error::other)).await;

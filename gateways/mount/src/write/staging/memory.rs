@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_has_the_bytes_of_a_plain_buffer_and_readers_keep_theirs() {
+    fn matches_a_plain_buffer_and_leaves_earlier_reads_unchanged() {
         const START: u64 = 77;
         let sizes = [1, 4096, JOINED_BYTES_MAX - 1, JOINED_BYTES_MAX, 3 * JOINED_BYTES_MAX];
         let mut memory = Memory::default();

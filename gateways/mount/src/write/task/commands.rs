@@ -54,7 +54,7 @@ impl WritableFileTask {
                 reply(answer, Ok(()));
             }
             FileCommand::Resize { handle, size, answer, .. } => {
-                reply(answer, self.resize(handle, size).await)
+                reply(answer, self.resize(handle, size).await);
             }
             FileCommand::Zero { handle, range, keeps_size, answer } => {
                 reply(answer, self.zero(handle, range, keeps_size).await);

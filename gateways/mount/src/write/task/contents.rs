@@ -95,7 +95,7 @@ impl WritableFileTask {
             Ok(()) => self.answer_write(write),
             // The end of the publication frees its stages, or lets a stream begin.
             Err(WriteRejection::Full) if self.publication.is_some() => {
-                self.later.push(FileCommand::Write(write))
+                self.later.push(FileCommand::Write(write));
             }
             Err(WriteRejection::Full) => reply(write.answer, Err(Errno::NOSPC)),
             Err(WriteRejection::Failed(errno)) => reply(write.answer, Err(errno)),

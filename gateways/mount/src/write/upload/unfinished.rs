@@ -207,7 +207,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_of_unfinished_contents_differ_and_are_not_too_long() {
+    fn unfinished_file_names_are_distinct_and_within_the_length_limit() {
         for (taken, expected) in (0..).zip(["a", "a.unfinished", "a.2.unfinished"]) {
             assert_eq!(dead_name(b"a", taken), expected);
             assert_eq!(dead_name(&[b'a'; NAME_BYTES_MAX], taken).len(), NAME_BYTES_MAX);

@@ -217,7 +217,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_file_is_found_however_the_body_arrives(contents in "(\r|\n|\r\n-|-|--c|xb){0,40}", step in 1..300_usize) {
+        fn file_is_parsed_however_the_body_is_split(contents in "(\r|\n|\r\n-|-|--c|xb){0,40}", step in 1..300_usize) {
             let body = format!("{KEY}{BEGIN_FILE}{contents}\r\n{SUBMIT}--b--\r\n");
             let (form, found) = read(body.as_bytes(), step).unwrap();
             prop_assert_eq!(found, contents.as_bytes());
@@ -228,7 +228,7 @@ mod tests {
 
     /// S3-4.
     #[test]
-    fn a_form_that_is_cut_fails() {
+    fn truncated_form_is_rejected() {
         let body = format!("{KEY}{BEGIN_FILE}contents\r\n{SUBMIT}--b--");
         assert!(read(body.as_bytes(), 7).is_ok());
         for cut in 0..body.len() {
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn odd_forms_are_refused() {
+    fn malformed_forms_are_rejected() {
         let long = "x".repeat(FIELDS_BYTES_MAX);
         for (body, code) in [
             (format!("{KEY}--b--"), "IncorrectNumberOfFilesInPostRequest"),
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn no_part_begins_within_the_headers_of_another() {
+    fn delimiter_inside_part_headers_does_not_start_a_part() {
         let body = format!(
             "{KEY}{BEGIN_FILE}a\r\n--b\r\nContent-Disposition: form-data; name=a\r\n{BEGIN_FILE}\r\n--b--"
         );

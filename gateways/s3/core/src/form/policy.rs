@@ -158,13 +158,13 @@ mod tests {
     }
 
     #[test]
-    fn what_s3_takes_beyond_json_is_rewritten() {
+    fn s3_json_extensions_are_rewritten_to_strict_json() {
         assert_eq!(strict(br#"{"a\",]": ["\$\\$\v", ],}"#), br#"{"a\",]": ["$\\$\u000b" ]}"#);
     }
 
     /// S3-1.
     #[test]
-    fn a_form_has_only_what_its_policy_allows() {
+    fn form_may_only_contain_what_its_policy_allows() {
         let policy = policy(
             r#"{"Bucket": "b"}, ["STARTS-WITH", "$key", "ann/"], ["starts-with", "$Content-Type", "image/"],
                ["starts-with", "$x-amz-meta-a", ""], ["content-length-range", 1, "9"], ["content-length-range", 0, 5]"#,
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_condition_that_is_not_understood_is_refused() {
+    fn unrecognised_conditions_are_rejected() {
         for wrong in [
             "{}",
             "7",

@@ -31,7 +31,7 @@ fn put(rules: &[BucketLifecycleRule]) -> Configuration {
 }
 
 #[test]
-fn a_directory_gets_the_shortest_time_of_the_rules_above_it() {
+fn directory_gets_the_shortest_time_of_all_covering_rules() {
     let disabled = BucketLifecycleRule { is_disabled: true, ..expire("off", "a", 1) };
     let rules = put(&[expire("a", "a/", 60), expire("all", "", 30), expire("b", "a/b/", 2), disabled]);
     assert_eq!(rules.policies(), expiring(&[("", 30 * DAY_NS), ("a/", 30 * DAY_NS), ("a/b/", 2 * DAY_NS)]));
@@ -40,7 +40,7 @@ fn a_directory_gets_the_shortest_time_of_the_rules_above_it() {
 }
 
 #[test]
-fn rules_show_what_was_done_to_the_policies() {
+fn shown_rules_reflect_policy_changes() {
     let noted = put(&[expire("a", "a/", 60), expire("all", "", 30), expire("gone", "b/", 5)]);
     let actual = expiring(&[("", 90 * DAY_NS), ("a/", 30 * DAY_NS), ("c/", DAY_NS / 2), ("d/", ALL_TIME)]);
     let shown = [expire("a", "a/", 30), expire("all", "", 90), expire("rule-1", "c/", 1)];
@@ -48,7 +48,7 @@ fn rules_show_what_was_done_to_the_policies() {
 }
 
 #[test]
-fn a_put_leaves_what_no_rule_can_show() {
+fn put_keeps_policies_that_rules_cannot_express() {
     let actual = expiring(&[("", DAY_NS), ("a/", ALL_TIME), ("b/", ALL_TIME), ("c/", DAY_NS)]);
     let changes = actual.changes_to(&expiring(&[("", DAY_NS), ("b/", DAY_NS)]));
     let change = |prefix: &str, ns| (prefix.to_owned(), vec![(Lifetime::Expire, ns)]);
@@ -56,7 +56,7 @@ fn a_put_leaves_what_no_rule_can_show() {
 }
 
 #[test]
-fn putting_back_what_was_shown_shortens_nothing() {
+fn resubmitting_shown_rules_does_not_shorten_lifetimes() {
     let actual = expiring(&[("", 30 * DAY_NS), ("a/", 90 * DAY_NS)]);
     let after = |all, a| {
         let rules = put(&[expire("all", "", all), expire("a", "a/", a)]);
@@ -68,7 +68,7 @@ fn putting_back_what_was_shown_shortens_nothing() {
 }
 
 #[test]
-fn a_rule_for_markers_holds_only_with_one_for_old_versions() {
+fn delete_marker_rule_requires_a_noncurrent_rule() {
     let markers = BucketLifecycleRule {
         prefix: "a/half".to_owned(),
         ends_markers: Some(true),
@@ -87,7 +87,7 @@ fn a_rule_for_markers_holds_only_with_one_for_old_versions() {
 }
 
 #[test]
-fn an_upload_ends_by_the_rule_for_its_key() {
+fn upload_expires_by_the_rule_for_its_key() {
     let rules = put(&[abort("tmp", 1), abort("big/", 3)]);
     assert_eq!(rules.policies(), Policies { uploads_ns: Some(DAY_NS), ..Policies::default() });
     let days = ["tmp1", "big/f", "other"].map(|key| rules.upload_age_ns(key, DAY_NS) / DAY_NS);
@@ -103,7 +103,7 @@ fn an_upload_ends_by_the_rule_for_its_key() {
 }
 
 #[test]
-fn wrong_rules_are_refused() {
+fn invalid_rules_are_rejected() {
     let many = (0..1000).map(|number| expire("", &format!("{number}/"), 1));
     for (rules, code) in [
         (vec![], "MalformedXML"),

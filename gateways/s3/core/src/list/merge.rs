@@ -64,7 +64,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn each_key_comes_once_and_whole_or_as_the_cut(
+        fn each_key_is_returned_once_complete_or_as_the_cut(
             maps in prop::collection::vec(prop::collection::btree_set((0..NAMES.len(), 0..4), 0..12), 1..4),
             limit in 1..6usize,
         ) {

@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn markers_go_between_versions() {
+    fn delete_markers_are_interleaved_with_versions() {
         let order =
             VersionListOrder(vec![Element::Version, Element::Marker, Element::Version, Element::Marker]);
         let markers = "<R><DeleteMarker>2</DeleteMarker><DeleteMarker>4</DeleteMarker><VersionIdMarker/>";

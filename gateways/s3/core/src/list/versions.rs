@@ -285,7 +285,7 @@ mod tests {
         /// S3-3. The characters sort before and after the slash.
         #[test]
         #[ignore = "in the full suite"]
-        fn pages_are_those_of_a_sorted_map(
+        fn pages_match_a_sorted_map_model(
             mut entries in prop::collection::btree_map(
                 "([ab-][-.0a]{0,2}/){0,3}([ab-][-.0a]{0,2})?",
                 prop::collection::vec(any::<bool>(), 0..6),
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_ends_early_among_entries_that_are_not_versions() {
+    fn page_ends_early_when_scanning_entries_without_versions() {
         let in_directories = (0..100).map(|n| (format!("a/{n:03}/x"), vec![false]));
         let side_by_side = (0..100).map(|n| (format!("b{n:03}"), vec![false]));
         let of_one_key = [("c".to_owned(), (0..=100).map(|n| n == 100).collect::<Vec<_>>())];

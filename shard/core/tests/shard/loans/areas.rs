@@ -63,7 +63,7 @@ impl Shard {
 }
 
 #[test]
-fn a_borrower_is_closed_until_its_lenders_are_checked() {
+fn borrower_is_inaccessible_until_lenders_are_checked() {
     let mut shard = Shard::raised();
     let top = shard.mkdir(1, ROOT, "top");
     let outside = shard.put(ROOT, "outside", b"abc");
@@ -93,7 +93,7 @@ fn a_borrower_is_closed_until_its_lenders_are_checked() {
 }
 
 #[test]
-fn a_borrower_that_an_earlier_release_has_marked_stays_open_and_is_reported() {
+fn borrower_marked_by_older_release_stays_accessible_and_is_reported() {
     let mut shard = Shard::at_level(eggs_proto::limits::LEVEL_AREAS);
     let top = shard.mkdir(1, ROOT, "top");
     let outside = shard.put(ROOT, "outside", b"abc");
@@ -106,7 +106,7 @@ fn a_borrower_that_an_earlier_release_has_marked_stays_open_and_is_reported() {
 }
 
 #[test]
-fn a_file_leaves_an_area_with_its_last_link_there() {
+fn file_leaves_area_when_its_last_link_there_is_removed() {
     let mut shard = Shard::raised();
     let top = shard.mkdir(1, ROOT, "top");
     let first = shard.put(ROOT, "a", b"first");
@@ -133,7 +133,7 @@ fn a_file_leaves_an_area_with_its_last_link_there() {
 }
 
 #[test]
-fn what_left_before_the_grant_has_no_name_in_the_past() {
+fn entries_moved_out_before_grant_are_hidden_from_history() {
     let mut shard = Shard::raised();
     let top = shard.mkdir(1, ROOT, "top");
     let names = ["a", "b", "c", "stays"];

@@ -7,7 +7,7 @@ use super::*;
 /// Builds three files, each of which borrows from the previous one. The first is nameless and borrows from
 /// another shard.
 fn sample() -> (Shard, [InodeId; 3]) {
-    let mut shard = Shard::at_level(eggs_proto::limits::LEVEL_NEEDS);
+    let mut shard = Shard::at_level(eggs_proto::limits::LEVEL_0_4_0);
     let first = shard.borrow_far("a", far(1));
     let second = shard.compose(
         "b",
@@ -32,7 +32,7 @@ fn golden_rows() {
 }
 
 #[test]
-fn damage_is_found() {
+fn fsck_finds_damaged_pieces_and_loans() {
     let (shard, [first, second, third]) = sample();
     let file = |file, change: &dyn Fn(&mut pb::FileRow)| {
         let mut row = schema::get(&shard.table, &schema::file_key(file)).unwrap().unwrap();
@@ -76,7 +76,7 @@ fn damage_is_found() {
 }
 
 #[test]
-fn a_lost_loan_is_made_again_and_no_other() {
+fn lend_recreates_only_the_lost_loan() {
     let (mut shard, [first, second, third]) = sample();
     shard.corrupt_row(schema::loan_key(first, second), None);
     shard.batch(vec![lend(first.0, second.0), lend(first.0, third.0), lend(first.0, first.0)]);

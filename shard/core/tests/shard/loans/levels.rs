@@ -1,6 +1,6 @@
 //! Tests for how earlier releases see pieces, and for the `share` policy.
 
-use eggs_proto::limits::{LEVEL_LOANS, LEVEL_NEEDS, LEVEL_PAST};
+use eggs_proto::limits::{LEVEL_0_4_0, LEVEL_LOANS, LEVEL_PAST};
 use eggs_proto::{policy, retention};
 use eggs_shard_core::{Cluster, level};
 
@@ -16,7 +16,7 @@ fn policies(shard: &Shard, path: &[&'static str]) -> pb::Policies {
 }
 
 #[test]
-fn older_programs_never_get_the_own_spans() {
+fn old_clients_never_get_own_spans_of_composed_file() {
     let mut shard = Shard::raised();
     let file = shard.compose("f", b"ab", &[piece(0, 1, b"b"), piece(0, 0, b"a")]);
     let walked = shard.walk(&pb::Walk { start: file, want_spans: true, ..Default::default() }).unwrap();
@@ -37,7 +37,7 @@ fn older_programs_never_get_the_own_spans() {
 
 /// SH-21. A 0.2.0 leader refuses none of these operations, and its replicas ignore what they do not know.
 #[test]
-fn nothing_is_shared_below_the_level() {
+fn sharing_requires_its_level() {
     let mut shard = Shard::at_level(LEVEL_PAST);
     let base = shard.put(ROOT, "f", b"a");
     let file = eden(shard.ok(start(ROOT, None)));
@@ -68,8 +68,8 @@ fn nothing_is_shared_below_the_level() {
 }
 
 #[test]
-fn holes_are_counted_from_their_level_on_and_never_hide_all_data() {
-    for (level, claimed, counted) in [(LEVEL_LOANS, 8, 0), (LEVEL_NEEDS, 8, 8), (LEVEL_NEEDS, u64::MAX, 9)] {
+fn hole_count_requires_level_and_never_covers_all_data() {
+    for (level, claimed, counted) in [(LEVEL_LOANS, 8, 0), (LEVEL_0_4_0, 8, 8), (LEVEL_0_4_0, u64::MAX, 9)] {
         let mut shard = Shard::at_level(level);
         let mut put = small("f", b"ab", &[zeros(8), piece(0, 0, b"ab")]);
         put.pieces.as_mut().unwrap().hole_bytes = claimed;
@@ -97,7 +97,7 @@ fn only_new_clusters_share_from_the_start() {
 }
 
 #[test]
-fn share_and_the_kept_past_do_not_change_each_other() {
+fn share_and_retention_policies_are_independent() {
     let mut shard = Shard::default();
     let [old, new] = [(1, "old"), (2, "new")].map(|(transaction, name)| shard.mkdir(transaction, ROOT, name));
     // A policy of 0.1.0 keeps everything.

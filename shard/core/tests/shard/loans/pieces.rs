@@ -5,7 +5,7 @@ use eggs_proto::limits::{LENDERS_MAX, PIECES_MAX, WRITE_PIECES_MAX};
 use super::*;
 
 #[test]
-fn a_file_is_made_of_others_of_its_own_bytes_and_of_zeros() {
+fn file_combines_borrowed_own_and_zero_pieces() {
     let mut shard = Shard::raised();
     let base = shard.put(ROOT, "f", b"hello world");
     let file =
@@ -18,7 +18,7 @@ fn a_file_is_made_of_others_of_its_own_bytes_and_of_zeros() {
 }
 
 #[test]
-fn the_link_certifies_the_span_that_its_pieces_name() {
+fn link_certifies_span_that_pieces_refer_to() {
     let mut shard = Shard::raised();
     let file = eden(shard.ok(start(ROOT, Some(blocks_span(0, 4, crc(b"abcd"), 4, 2)))));
     let pieces = new_pieces(&[zeros(1), piece(0, 0, b"abcd")], &[]);
@@ -39,7 +39,7 @@ fn the_link_certifies_the_span_that_its_pieces_name() {
 }
 
 #[test]
-fn a_parked_file_stays_for_its_writer_and_then_for_its_borrowers() {
+fn parked_file_is_kept_for_writer_and_then_borrowers() {
     let parking = |shard: &mut Shard| {
         let file = eden(shard.ok(start(ROOT, Some(inline_span(0, b"abcd")))));
         let Op::LinkEden(op) = publish(&file, None, "", 4, crc(b"abcd")) else { unreachable!() };
@@ -85,7 +85,7 @@ fn pieces_are_packed_into_rows_and_read_in_pages() {
 }
 
 #[test]
-fn pieces_that_cannot_be_are_refused() {
+fn invalid_pieces_are_refused() {
     let mut shard = Shard::raised();
     let base = shard.put(ROOT, "f", b"abc");
     let writing = eden(shard.ok(start(ROOT, Some(inline_span(0, b"a")))));
@@ -118,7 +118,7 @@ fn pieces_that_cannot_be_are_refused() {
 }
 
 #[test]
-fn a_piece_of_another_shard_needs_a_listed_lender_and_its_receipt() {
+fn remote_piece_needs_listed_lender_and_receipt() {
     let mut shard = Shard::raised();
     let file = eden(shard.ok(start(ROOT, None)));
     let good = || pb::Receipt { lender: far(1), borrower: file.file, size: 2, areas: Vec::new() };
@@ -159,7 +159,7 @@ fn pieces_and_lenders_are_bounded() {
 }
 
 #[test]
-fn a_swap_brings_no_pieces_and_many_spans() {
+fn swap_contents_refuses_pieces_and_accepts_many_spans() {
     let mut shard = Shard::raised();
     let file = shard.compose("f", b"", &[zeros(1500)]);
     let cycle = eden(shard.ok(start(file, Some(zeros_span(0, 1500)))));
@@ -199,7 +199,7 @@ fn marked_files_are_listed_until_they_are_plain_or_unmarked() {
 }
 
 #[test]
-fn a_version_is_continued_once() {
+fn only_one_append_inherits_grows_from() {
     let mut shard = Shard::raised();
     let append = |shard: &mut Shard, name, expected, bytes| {
         let put = pb::PutSmall { expected, appends: true, ..small(name, bytes, &[]) };

@@ -175,7 +175,7 @@ proptest! {
 
     #[test]
     #[ignore = "in the full suite"]
-    fn no_order_of_requests_loses_or_leaves_a_file(steps in prop::collection::vec((0u8..20, 0usize..256), 1..200)) {
+    fn no_request_order_loses_or_leaks_a_file(steps in prop::collection::vec((0u8..20, 0usize..256), 1..200)) {
         let mut world = World::new();
         for (action, n) in steps {
             world.step(action, n);

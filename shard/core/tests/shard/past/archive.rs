@@ -2,7 +2,7 @@
 //! row.
 
 use eggs_proto::ShardError;
-use eggs_proto::limits::{LEVEL_NEEDS, PAST_ATTRIBUTES_MAX};
+use eggs_proto::limits::{LEVEL_0_4_0, PAST_ATTRIBUTES_MAX};
 use eggs_proto::pb::write_result::Result as Answer;
 use eggs_shard_core::schema::{ARCHIVE_VISIT, ARCHIVED, ARCHIVED_XATTRS};
 
@@ -78,7 +78,7 @@ fn archived(shard: &Shard) -> [usize; 3] {
 }
 
 #[test]
-fn every_change_stays_for_the_grace_and_then_only_for_snapshots() {
+fn changes_are_kept_for_grace_period_then_only_for_snapshots() {
     for is_directory in [false, true] {
         let mut shard = Shard::raised();
         let inode = if is_directory { shard.mkdir(1, ROOT, "d") } else { shard.put(ROOT, "f", b"1") };
@@ -119,8 +119,8 @@ fn the_archive_of_a_purged_file_is_collected() {
 }
 
 #[test]
-fn a_snapshot_from_before_level_4_keeps_what_it_still_had() {
-    let mut shard = Shard::at_level(LEVEL_NEEDS - 1);
+fn snapshot_from_before_level_4_keeps_remaining_attributes() {
+    let mut shard = Shard::at_level(LEVEL_0_4_0 - 1);
     let file = shard.put(ROOT, "f", b"1");
     let instants = (0..20).map(|mode| shard.one(set(file, mode)).0.0).collect::<Vec<_>>();
     assert_eq!(shard.refused(step(&[], 1)), ShardError::UnsupportedVersion);

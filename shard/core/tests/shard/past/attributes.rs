@@ -1,14 +1,14 @@
 //! Attributes can be read as they were at an instant, and their changes take few rows.
 
 use eggs_proto::ShardError;
-use eggs_proto::limits::{LEVEL_NEEDS, PAST_ATTRIBUTES_MAX};
+use eggs_proto::limits::{LEVEL_0_4_0, PAST_ATTRIBUTES_MAX};
 use eggs_shard_core::schema;
 
 use super::*;
 
 #[test]
 fn below_level_4_only_the_last_changes_are_kept() {
-    let mut shard = Shard::at_level(LEVEL_NEEDS - 1);
+    let mut shard = Shard::at_level(LEVEL_0_4_0 - 1);
     let file = shard.put(ROOT, "f", b"1");
     let mut modes = vec![(shard.stat(file).unwrap().created_at, 0o644)];
     for mode in 0..PAST_ATTRIBUTES_MAX as u32 + 3 {
@@ -50,7 +50,7 @@ fn below_level_4_only_the_last_changes_are_kept() {
 
 /// Each run of `sync` sets the times of the directories that it has changed.
 #[test]
-fn modification_times_of_directories_use_up_no_rows() {
+fn directory_mtime_changes_write_no_history_rows() {
     let mut shard = Shard::raised();
     let directory = shard.mkdir(1, ROOT, "d");
     let made = shard.stat(directory).unwrap();
@@ -81,7 +81,7 @@ fn modification_times_of_directories_use_up_no_rows() {
 }
 
 #[test]
-fn a_change_keeps_only_what_it_replaces() {
+fn history_row_stores_only_replaced_values() {
     let mut shard = Shard::raised();
     let file = shard.put(ROOT, "f", b"1");
     let first = xattr("user.a");
@@ -116,7 +116,7 @@ fn a_change_keeps_only_what_it_replaces() {
 }
 
 #[test]
-fn access_times_leave_no_trace() {
+fn access_time_changes_write_no_history_rows() {
     let mut shard = Shard::raised();
     let file = shard.put(ROOT, "f", b"1");
     let rows = shard.rows().len();
@@ -129,7 +129,7 @@ fn access_times_leave_no_trace() {
 }
 
 #[test]
-fn conditions_on_extended_attributes() {
+fn xattr_conditions_are_enforced() {
     let mut shard = Shard::raised();
     let file = shard.put(ROOT, "f", b"1");
     let set = |with: &[&'static str], without: &[&'static str]| {

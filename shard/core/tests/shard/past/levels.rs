@@ -12,7 +12,7 @@ use super::*;
 /// SH-21: a 0.1.0 replica drops the fields that it does not know. A newer replica must do the same until the
 /// group has the level.
 #[test]
-fn below_its_level_a_group_does_not_know_new_fields() {
+fn new_fields_are_ignored_below_their_level() {
     let mut new = Shard::default();
     let mut old = Shard::default();
     let mut both = |op: Option<Op>, before: Option<Op>| {
@@ -101,7 +101,7 @@ fn below_its_level_a_group_does_not_know_new_fields() {
 /// SH-21: a 0.1.0 replica does not look for the special file type in an id. Replies are stored, so a newer
 /// replica must give the same ones.
 #[test]
-fn ids_with_the_type_of_a_special_file_are_answered_as_before() {
+fn special_file_ids_get_same_replies_as_in_0_1_0() {
     let mut shard = Shard::default();
     let file = shard.put(ROOT, "f", b"1");
     let written = eden(shard.ok(start(ROOT, None)));
@@ -121,7 +121,7 @@ fn ids_with_the_type_of_a_special_file_are_answered_as_before() {
 }
 
 #[test]
-fn what_cannot_be_ignored_is_refused_until_then() {
+fn required_new_features_are_refused_below_their_level() {
     let mut shard = Shard::default();
     let ops = || {
         [

@@ -24,7 +24,7 @@ fn pages(shard: &Shard, mut list: pb::List) -> (usize, Vec<pb::Entry>) {
 }
 
 #[test]
-fn a_listing_of_the_past_stops_and_goes_on() {
+fn historical_listing_pauses_and_resumes() {
     const DEAD: u64 = 20_000;
     let mut shard = Shard::default();
     let directory = InodeId(ROOT);
@@ -52,7 +52,7 @@ fn a_listing_of_the_past_stops_and_goes_on() {
 
 /// Most names have many versions, so a page ends long before it reaches its entry limit.
 #[test]
-fn no_name_is_missed_where_a_page_ends_among_many_versions() {
+fn no_name_is_missed_when_page_ends_among_many_versions() {
     const NAMES: u64 = 2000;
     let versions_of = |name: u64| if name.is_multiple_of(50) { 1 } else { 30 };
     let mut shard = Shard::default();
@@ -81,7 +81,7 @@ fn no_name_is_missed_where_a_page_ends_among_many_versions() {
 /// A listing reads all versions of names that have few, and skips over the versions of names that have many.
 /// The result must be the same either way.
 #[test]
-fn a_listing_of_the_past_is_right_whatever_names_have_behind_them() {
+fn historical_listing_is_correct_for_any_version_counts() {
     const NAMES: u64 = 200;
     let versions_of = |name: u64| match name {
         0..40 => 1,

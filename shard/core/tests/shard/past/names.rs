@@ -8,7 +8,7 @@ use eggs_shard_core::schema;
 use super::*;
 
 #[test]
-fn moved_names_know_each_other() {
+fn moved_names_record_origin_and_destination() {
     let mut shard = Shard::raised();
     let f = shard.put(ROOT, "f", b"1");
     let g = shard.put(ROOT, "g", b"1");
@@ -29,7 +29,7 @@ fn moved_names_know_each_other() {
 }
 
 #[test]
-fn directories_know_where_they_were() {
+fn directories_record_former_parents() {
     let mut shard = Shard::raised();
     let directory = shard.mkdir(1, ROOT, "d");
     let parents: Vec<u64> = (2..22).map(|n| shard.mkdir(n, ROOT, &format!("p{n}"))).collect();
@@ -64,7 +64,7 @@ fn directories_know_where_they_were() {
 }
 
 #[test]
-fn former_parents_are_forgotten_when_the_collector_says_so() {
+fn collector_can_drop_former_parents() {
     let mut shard = Shard::raised();
     let directory = shard.mkdir(1, ROOT, "d");
     shard.put(directory, "f", b"");
@@ -86,7 +86,7 @@ fn former_parents_are_forgotten_when_the_collector_says_so() {
 }
 
 #[test]
-fn a_directory_says_since_when_its_past_is_whole() {
+fn directory_reports_oldest_complete_instant() {
     let mut shard = Shard::raised();
     let stays = shard.put(ROOT, "stays", b"1");
     shard.put(ROOT, "f", b"1");
@@ -115,7 +115,7 @@ fn a_directory_says_since_when_its_past_is_whole() {
 
 /// GC-3: the file existed at that instant, so no reply may claim that it did not.
 #[test]
-fn what_was_moved_away_and_purged_is_not_missing_at_its_old_place() {
+fn moved_and_purged_file_is_reported_as_collected_at_old_name() {
     let mut shard = Shard::raised();
     let old = shard.mkdir(1, ROOT, "old");
     let new = shard.mkdir(2, ROOT, "new");
@@ -166,7 +166,7 @@ fn what_was_moved_away_and_purged_is_not_missing_at_its_old_place() {
 }
 
 #[test]
-fn a_purged_directory_was_there() {
+fn purged_directory_is_reported_as_collected_in_history() {
     let mut shard = Shard::raised();
     let directory = shard.mkdir(1, ROOT, "d");
     let at = shard.now;

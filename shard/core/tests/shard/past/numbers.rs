@@ -11,7 +11,7 @@ use eggs_shard_core::schema;
 use super::*;
 
 #[test]
-fn one_shard_gives_numbers_and_each_once() {
+fn only_shard_0_issues_numbers_and_never_repeats() {
     let take = || Op::TakeNumbers(pb::TakeNumbers {});
     assert_eq!(Shard::raised().refused(take()), ShardError::Malformed);
     let mut shard = Shard::new(0);
@@ -25,7 +25,7 @@ fn one_shard_gives_numbers_and_each_once() {
 
 /// BK-4.
 #[test]
-fn each_restore_of_a_backup_has_its_own_ids() {
+fn each_restore_gets_its_own_id_range() {
     let restored = |restores| {
         let mut shard = Shard::new(0);
         shard.raise();
@@ -46,7 +46,7 @@ fn each_restore_of_a_backup_has_its_own_ids() {
 
 /// The lost replicas may have issued numbers too.
 #[test]
-fn a_shard_that_continues_with_its_last_copy_gives_other_numbers() {
+fn shard_recovered_from_last_replica_skips_numbers() {
     let skip = || logged(Some(Op::SkipNumbers(pb::SkipNumbers::default())));
     let take = |shard: &mut Shard| match shard.one(Op::TakeNumbers(pb::TakeNumbers {})).1 {
         Ok(Answer::Numbers(pb::NumbersReply { first })) => Ok(first),

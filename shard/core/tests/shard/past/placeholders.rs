@@ -1,7 +1,7 @@
 //! SH-23: a placeholder appears as an empty file in the present, and does not appear in history.
 
 use eggs_machine::Batch;
-use eggs_proto::limits::{LEVEL_NEEDS, LEVEL_PAST, LEVEL_PLACEHOLDERS};
+use eggs_proto::limits::{LEVEL_0_4_0, LEVEL_PAST, LEVEL_PLACEHOLDERS};
 use eggs_proto::{InodeId, InodeType, ShardError, ShardId};
 use eggs_shard_core::schema;
 
@@ -33,7 +33,7 @@ fn f_at(shard: &Shard, at: u64) -> Option<u64> {
 }
 
 #[test]
-fn what_takes_its_name_leaves_nothing_of_it() {
+fn replaced_placeholder_leaves_no_trace() {
     let elsewhere = InodeId::new(InodeType::File, ShardId(9), 1).0;
     let moved_here = pb::LinkEdge {
         transaction: 1,
@@ -66,7 +66,7 @@ fn what_takes_its_name_leaves_nothing_of_it() {
 }
 
 #[test]
-fn its_successor_continues_it() {
+fn successor_inherits_placeholder_identity() {
     let mut shard = Shard::raised();
     let made = link(shard.ok(placeholder("f")));
     let next = link(shard.ok(put("f", |put| put.expected = made.inode)));
@@ -79,7 +79,7 @@ fn its_successor_continues_it() {
 }
 
 #[test]
-fn under_another_name_it_is_an_ordinary_file() {
+fn renamed_placeholder_becomes_ordinary_file() {
     let name = "p".into();
     let other_name = "f".into();
     let exchange = Op::Exchange(pb::Exchange { directory: ROOT, name, other_name, ..Default::default() });
@@ -96,7 +96,7 @@ fn under_another_name_it_is_an_ordinary_file() {
 }
 
 #[test]
-fn while_it_is_locked_only_an_exchange_shows_its_name() {
+fn locked_placeholder_is_visible_only_after_exchange() {
     let mut shard = Shard::raised();
     let target = link(shard.ok(placeholder("f"))).inode;
     shard.ok(Op::LockEdge(pb::LockEdge {
@@ -134,7 +134,7 @@ fn while_it_is_locked_only_an_exchange_shows_its_name() {
 
 /// GC-3
 #[test]
-fn a_version_that_is_collected_before_it_is_still_missed_after_it() {
+fn collected_version_is_still_reported_after_placeholder_is_removed() {
     let mut shard = Shard::raised();
     let target = shard.put(ROOT, "f", b"1");
     let then = shard.now;
@@ -155,7 +155,7 @@ fn a_version_that_is_collected_before_it_is_still_missed_after_it() {
 }
 
 #[test]
-fn in_the_place_of_a_file_it_is_a_version() {
+fn placeholder_that_replaces_a_file_is_a_version() {
     let mut shard = Shard::raised();
     shard.put(ROOT, "f", b"1");
     let made = link(shard.ok(placeholder("f")));
@@ -163,7 +163,7 @@ fn in_the_place_of_a_file_it_is_a_version() {
 }
 
 #[test]
-fn fsck_finds_one_that_is_thinned() {
+fn fsck_finds_thinned_placeholder() {
     let mut shard = Shard::raised();
     let target = shard.put(ROOT, "f", b"1");
     let row = pb::EdgeRow { target, placeholder: true, thinned: true, size: Some(1), ..Default::default() };
@@ -174,9 +174,9 @@ fn fsck_finds_one_that_is_thinned() {
 }
 
 #[test]
-fn a_scratch_file_is_one_from_its_level_on() {
+fn scratch_file_is_a_placeholder_from_level_4() {
     let scratch = put("f", |put| put.more = Some(pb::MoreAttributes { scratch: true, ..Default::default() }));
-    for (level, kept) in [(LEVEL_NEEDS - 1, 2), (LEVEL_NEEDS, 0)] {
+    for (level, kept) in [(LEVEL_0_4_0 - 1, 2), (LEVEL_0_4_0, 0)] {
         let mut shard = Shard::at_level(level);
         for op in [scratch.clone(), scratch.clone(), unlink(ROOT, "f")] {
             shard.ok(op);
@@ -190,7 +190,7 @@ fn a_scratch_file_is_one_from_its_level_on() {
 }
 
 #[test]
-fn it_has_no_contents() {
+fn placeholder_with_contents_is_refused() {
     let mut shard = Shard::raised();
     assert_eq!(shard.refused(put("f", |put| put.placeholder = true)), ShardError::Malformed);
     let pipe = put("f", |put| (put.bytes, put.special_file, put.placeholder) = ("".into(), 1, true));
@@ -199,7 +199,7 @@ fn it_has_no_contents() {
 
 /// SH-5
 #[test]
-fn the_past_stays_whole_without_a_name_that_one_command_gave_and_took() {
+fn name_created_and_removed_in_one_command_leaves_history_complete() {
     for (level, is_one_command) in
         [(LEVEL_PLACEHOLDERS, true), (LEVEL_PLACEHOLDERS, false), (LEVEL_PAST, true)]
     {
@@ -221,7 +221,7 @@ fn the_past_stays_whole_without_a_name_that_one_command_gave_and_took() {
 
 /// SH-21
 #[test]
-fn below_its_level_the_flag_is_ignored() {
+fn placeholder_flag_is_ignored_below_its_level() {
     let mut new = Shard::at_level(LEVEL_PAST);
     let mut old = Shard::at_level(LEVEL_PAST);
     for bytes in ["", "1"] {

@@ -1,12 +1,12 @@
 //! Tests for what a new version of a file inherits from the previous one, and which version it may replace.
 
-use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::limits::LEVEL_0_4_0;
 use eggs_proto::{InodeId, ShardError, SpecialFile};
 
 use super::*;
 
 #[test]
-fn a_new_version_inherits_as_its_writer_asks() {
+fn new_version_inherits_what_its_writer_requests() {
     use pb::Inheritance::{Nothing, Permissions, Unspecified};
     const ACL: &str = "system.posix_acl_access";
     let given = ["eggs.s3", "user.mtime", "user.own"];
@@ -19,12 +19,12 @@ fn a_new_version_inherits_as_its_writer_asks() {
         })
     };
     for (level, inheritance, is_from_mount, mode, uid, names) in [
-        (LEVEL_NEEDS, Permissions, false, 0o700, 1, &["eggs.s3", ACL, "user.mtime", "user.own"][..]),
-        (LEVEL_NEEDS, Unspecified, false, 0o644, 2, &given[..]),
-        (LEVEL_NEEDS, Unspecified, true, 0o644, 2, &["user.own"][..]),
-        (LEVEL_NEEDS, Nothing, true, 0o644, 2, &given[..]),
-        (LEVEL_NEEDS - 1, Permissions, false, 0o644, 2, &given[..]),
-        (LEVEL_NEEDS - 1, Unspecified, true, 0o644, 2, &given[..]),
+        (LEVEL_0_4_0, Permissions, false, 0o700, 1, &["eggs.s3", ACL, "user.mtime", "user.own"][..]),
+        (LEVEL_0_4_0, Unspecified, false, 0o644, 2, &given[..]),
+        (LEVEL_0_4_0, Unspecified, true, 0o644, 2, &["user.own"][..]),
+        (LEVEL_0_4_0, Nothing, true, 0o644, 2, &given[..]),
+        (LEVEL_0_4_0 - 1, Permissions, false, 0o644, 2, &given[..]),
+        (LEVEL_0_4_0 - 1, Unspecified, true, 0o644, 2, &given[..]),
     ] {
         let mut shard = Shard::at_level(level);
         let old = link(shard.ok(file(0o4700, 1, &[ACL, "user.old"], 0, Unspecified))).inode;
@@ -41,7 +41,7 @@ fn a_new_version_inherits_as_its_writer_asks() {
 }
 
 #[test]
-fn a_file_that_is_saved_over_stays_the_same_file() {
+fn overwritten_file_keeps_its_identity() {
     let mut shard = Shard::raised();
     let first = link(shard.ok(put("f", |put| put.more = Some(more())))).inode;
     let made = shard.stat(first).unwrap();
@@ -121,7 +121,7 @@ fn a_special_file_has_a_type_and_no_contents() {
 }
 
 #[test]
-fn only_what_was_expected_is_replaced() {
+fn replace_requires_expected_target() {
     let mut shard = Shard::raised();
     let file = shard.put(ROOT, "f", b"1");
     let expecting = |expected| put("f", |put| put.expected = expected);

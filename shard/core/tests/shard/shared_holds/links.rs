@@ -38,7 +38,7 @@ pub(super) fn link_and_unlink(
 }
 
 #[test]
-fn each_change_of_a_linked_file_recalls_its_one_name_also_from_the_writer() {
+fn linked_file_change_recalls_its_only_name_even_from_writer() {
     for index in 0..6 {
         let (mut leader, one, other) = Leader::new();
         let (file, made) = link_and_unlink(&mut leader, one, "object");
@@ -73,7 +73,7 @@ fn the_janitor_recalls_a_link_only_if_it_changes_its_home() {
 }
 
 #[test]
-fn a_link_gets_no_home_while_a_change_of_its_file_is_not_applied() {
+fn link_has_no_home_while_change_to_its_file_is_in_flight() {
     let (mut leader, one, other) = Leader::new();
     leader.reader();
     let file = leader.shard.put(one, "first", b"");

@@ -36,7 +36,7 @@ fn target_at(shard: &Shard, at: u64) -> Option<u64> {
 }
 
 #[test]
-fn the_version_below_lives_from_the_same_instant_and_the_past_stays() {
+fn previous_version_is_revived_atomically_and_history_is_unchanged() {
     let (mut shard, [first, second, marked]) = deleted();
     let op = request(&shard, Some(&marked), Some(&second), "a");
     shard.ok(Op::DropVersion(op.clone()));
@@ -64,7 +64,7 @@ fn the_version_below_lives_from_the_same_instant_and_the_past_stays() {
 }
 
 #[test]
-fn a_writer_that_was_overtaken_is_refused() {
+fn writer_with_stale_view_is_refused() {
     type Change = fn(&mut Shard, &pb::Entry);
     let changes: [Change; 7] = [
         |shard, _| _ = shard.put(ROOT, "a", b"3"),
@@ -104,7 +104,7 @@ fn a_writer_does_not_rely_on_a_dropped_marker() {
 }
 
 #[test]
-fn an_old_version_is_dropped_while_others_save_the_key() {
+fn old_version_is_dropped_despite_concurrent_saves() {
     let (mut shard, [first, _, marked]) = deleted();
     let op = request(&shard, Some(&first), Some(&marked), "");
     shard.put(ROOT, "a", b"3");
@@ -145,7 +145,7 @@ fn a_locked_version_is_revived_with_its_lock_and_not_dropped() {
 }
 
 #[test]
-fn a_removed_directory_loses_versions_and_revives_nothing() {
+fn removed_directory_allows_drops_but_no_revival() {
     let mut shard = Shard::raised();
     let directory = shard.mkdir(1, ROOT, "d");
     shard.put(directory, "a", b"1");
@@ -161,7 +161,7 @@ fn a_removed_directory_loses_versions_and_revives_nothing() {
 }
 
 #[test]
-fn a_name_in_a_transaction_makes_the_writer_wait() {
+fn name_locked_by_transaction_blocks_drop() {
     let (mut shard, [first, _, marked]) = deleted();
     let target = shard.put(ROOT, "a", b"3");
     let lock = pb::LockEdge { transaction: 1, directory: ROOT, name: "a".into(), target, areas: Vec::new() };
@@ -173,7 +173,7 @@ fn a_name_in_a_transaction_makes_the_writer_wait() {
 }
 
 #[test]
-fn requests_that_make_no_sense_are_refused() {
+fn malformed_drop_requests_are_refused() {
     let (mut shard, [first, second, marked]) = deleted();
     let foreign = pb::Entry { name: "b".into(), ..first.clone() };
     let not_dead = pb::Entry { died_at: 0, ..first.clone() };

@@ -19,7 +19,7 @@ fn all_pages(shard: &Shard, mut list: pb::List) -> Vec<pb::Entry> {
 }
 
 #[test]
-fn newest_first_has_the_same_entries_in_the_other_order() {
+fn newest_first_returns_same_entries_in_reverse_order() {
     let mut shard = Shard::raised();
     // Use version counts around the thresholds at which a name's time range is bisected, and create the
     // versions in bursts.

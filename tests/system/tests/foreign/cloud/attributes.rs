@@ -106,7 +106,7 @@ async fn assert_sends_objects_beside_directories(cloud: &Cloud, ctl: &Ctl, clien
     }
 }
 
-fn there_and_back(software: Software) {
+fn attributes_round_trip(software: Software) {
     let cloud = Cloud::start(software);
     let (up, ctl) = cloud.up_with(&[], &[]);
     let runtime = runtime();
@@ -194,16 +194,16 @@ fn assert_imports_foreign_metadata(cloud: &Cloud, ctl: &Ctl, stat: impl Fn(&str)
 }
 
 #[test]
-fn there_and_back_with_minio() {
-    there_and_back(Software::Minio);
+fn attributes_round_trip_through_minio() {
+    attributes_round_trip(Software::Minio);
 }
 
 #[test]
-fn there_and_back_with_garage() {
-    there_and_back(Software::Garage);
+fn attributes_round_trip_through_garage() {
+    attributes_round_trip(Software::Garage);
 }
 
 #[test]
-fn there_and_back_with_azurite() {
-    there_and_back(Software::Azurite);
+fn attributes_round_trip_through_azurite() {
+    attributes_round_trip(Software::Azurite);
 }

@@ -152,7 +152,7 @@ fn the_old_cluster_changes_nothing(cloud: &Cloud) {
 }
 
 #[test]
-fn the_bucket_alone_has_every_file_and_shows_none() {
+fn encrypted_bucket_restores_all_files_and_leaks_no_plaintext() {
     let cloud = Cloud::start(Software::Minio);
     let (up, ctl, _) = start_site(&cloud);
     let complete_at = back_up_after_a_restripe(&cloud, &ctl);
@@ -191,7 +191,7 @@ fn the_bucket_alone_has_every_file_and_shows_none() {
 }
 
 #[test]
-fn an_older_backup_has_what_was_purged_since() {
+fn older_backup_restores_files_purged_since() {
     let cloud = Cloud::start(Software::Minio);
     let (up, ctl, older) = start_site(&cloud);
     let expected = tree(&up, older);

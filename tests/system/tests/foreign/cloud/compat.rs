@@ -38,7 +38,7 @@ fn assert_has_files(ctl: &Ctl) {
 }
 
 #[test]
-fn a_stored_cluster_reads_writes_and_exports_to_minio() {
+fn cluster_from_0_3_0_reads_writes_and_exports_to_minio() {
     let archive = checkout().join("tests/compat/0.3.0/bucket.tar.zst");
     let cloud = stored(&archive);
     unpack(&archive, "data", &cloud.path("data"));

@@ -36,7 +36,7 @@ fn make_twins(cloud: &Cloud, prepare: impl Fn(&Ctl)) {
 }
 
 /// Overrides the cluster's own guard as an admin, so that only the bucket's guard remains.
-fn end_doubt(ctl: &Ctl) {
+fn override_cluster_guard(ctl: &Ctl) {
     drop(ctl.run(["gc", "run"]).code(0));
 }
 
@@ -46,13 +46,13 @@ fn until_listed(ctl: &Ctl, words: &str) {
 }
 
 /// Purges `/c/old`, and stops the cluster once garbage collection has found that it cannot erase the blocks.
-fn purge_in_vain(mut up: Up, ctl: &Ctl) {
+fn purge_on_read_only_bucket(mut up: Up, ctl: &Ctl) {
     until("the status explains", TOO_LONG, || {
         ctl.run(["status"]).text().contains("another copy of this cluster").then_some(())
     });
     assert!(ctl.ok("cat /c/old").stdout == bytes(SMALL, 1));
     ctl.ok("rm /c/old");
-    end_doubt(ctl);
+    override_cluster_guard(ctl);
     ctl.ok("purge /c --yes");
     let log = up.data().join("log/eggsctl.log");
     until("the garbage waits", TOO_LONG, || {
@@ -63,7 +63,7 @@ fn purge_in_vain(mut up: Up, ctl: &Ctl) {
 }
 
 #[test]
-fn a_copy_that_starts_first_only_reads() {
+fn cluster_copy_that_starts_first_is_read_only() {
     let cloud = Cloud::start(Software::Minio);
     make_twins(&cloud, |ctl| {
         ctl.ok("mkdir /e");
@@ -77,13 +77,13 @@ fn a_copy_that_starts_first_only_reads() {
     drop(put(&ctl, "/c/new", &bytes(SMALL, 2)).code(1));
     ctl.ok("mv /e/old /e/new");
     until_listed(&ctl, "exports wait, because this cluster runs from a copy");
-    end_doubt(&ctl);
+    override_cluster_guard(&ctl);
     until_listed(&ctl, "was copied");
     assert_eq!(cloud.keys("mirror"), ["old"]);
     ctl.ok(ADD_EXPORT);
     until_complete(&ctl);
     assert_eq!(cloud.keys("mirror"), ["new"]);
-    purge_in_vain(copy, &ctl);
+    purge_on_read_only_bucket(copy, &ctl);
     assert_eq!(cloud.keys("flat"), before);
 
     swap_clusters(&cloud);
@@ -101,7 +101,7 @@ fn a_copy_that_starts_first_only_reads() {
 
 /// Checks that a block is not overwritten when the copy believes that it owns the bucket, as a machine image
 /// would, and allocates a block id that the original has used.
-fn a_block_that_both_write_stays(software: Software, size: usize) {
+fn assert_conflicting_block_is_not_overwritten(software: Software, size: usize) {
     let cloud = Cloud::start(software);
     make_twins(&cloud, |_| ());
     let (original, ctl) = cloud.up();
@@ -118,7 +118,7 @@ fn a_block_that_both_write_stays(software: Software, size: usize) {
     // The conflict persists although `owner` names the copy, as it would after a late claim by another of the
     // copy's hosts.
     assert!(cloud.rclone("cat :flat/owner").text().contains("registry"));
-    purge_in_vain(copy, &ctl);
+    purge_on_read_only_bucket(copy, &ctl);
 
     drop(cloud.rclone("deletefile :flat/conflict").code(0));
     let (original, ctl) = give_bucket_to_other();
@@ -129,16 +129,16 @@ fn a_block_that_both_write_stays(software: Software, size: usize) {
 }
 
 #[test]
-fn a_block_stays_with_conditional_puts() {
-    a_block_that_both_write_stays(Software::Azurite, SMALL);
+fn block_is_not_overwritten_with_conditional_puts() {
+    assert_conflicting_block_is_not_overwritten(Software::Azurite, SMALL);
 }
 
 #[test]
-fn a_block_stays_without_conditional_puts() {
-    a_block_that_both_write_stays(Software::Garage, SMALL);
+fn block_is_not_overwritten_without_conditional_puts() {
+    assert_conflicting_block_is_not_overwritten(Software::Garage, SMALL);
 }
 
 #[test]
-fn a_block_of_several_parts_stays() {
-    a_block_that_both_write_stays(Software::Garage, 9 * MIB);
+fn multipart_block_is_not_overwritten() {
+    assert_conflicting_block_is_not_overwritten(Software::Garage, 9 * MIB);
 }

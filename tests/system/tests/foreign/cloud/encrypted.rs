@@ -62,7 +62,7 @@ async fn files_never_change(place: &ServedPlace) {
 }
 
 #[test]
-fn an_encrypted_bucket_shows_nothing_and_needs_its_key() {
+fn encrypted_bucket_leaks_no_plaintext_and_requires_its_key() {
     let cloud = Cloud::start(Software::Minio);
     let runtime = runtime();
     let (mut up, ctl) = cloud.up_with(&[&cloud.disk()], &with_key(KEY));

@@ -25,7 +25,7 @@ fn assert_mirrors(cloud: &Cloud, ctl: &Ctl) {
 }
 
 #[test]
-fn a_bucket_follows_its_tree_through_renames_faults_and_kills() {
+fn export_mirrors_tree_through_renames_faults_and_kills() {
     let cloud = Cloud::start(Software::Garage);
     let ((mut up, mut ctl), mut rng) = (cloud.up_with(&[], &[]), rng("kills"));
     make_files(&cloud.path("tree"));
@@ -75,7 +75,7 @@ fn a_bucket_follows_its_tree_through_renames_faults_and_kills() {
 }
 
 #[test]
-fn an_export_leaves_foreign_objects_and_the_blocks_of_the_cluster_alone() {
+fn export_does_not_touch_foreign_objects_or_cluster_blocks() {
     let cloud = Cloud::start(Software::Azurite);
     let (up, ctl) = cloud.up();
     write(&cloud.path("theirs/foreign"), "theirs");
@@ -181,7 +181,7 @@ fn an_export_that_loses_its_directory_deletes_nothing() {
     let (up, ctl) = cloud.up_with(&[], &[]);
     let is_lost = || ctl.run(["status", "--json"]).json()["reasons"].to_string().contains("directory_lost");
     let until_lost = || until("the loss is a finding", TOO_LONG, || is_lost().then_some(()));
-    let mend = |command: &str| {
+    let repair = |command: &str| {
         ctl.ok(command);
         until_complete(&ctl);
         assert!(!is_lost());
@@ -190,7 +190,7 @@ fn an_export_that_loses_its_directory_deletes_nothing() {
     let follow_advice = |path: &str| {
         let doctor = ctl.run(["doctor"]).text();
         let command = doctor.split('`').find(|part| part.starts_with("eggsctl undelete")).unwrap();
-        mend(&command.replace("eggsctl ", "").replace("PATH", path));
+        repair(&command.replace("eggsctl ", "").replace("PATH", path));
     };
     (0..FILES).for_each(|n| write(&cloud.path(&format!("tree/{n}")), "x"));
     ctl.ok("mkdir /a /next");
@@ -201,7 +201,7 @@ fn an_export_that_loses_its_directory_deletes_nothing() {
 
     let runtime = tokio::runtime::Runtime::new().unwrap();
     while !runtime.block_on(remove_slowly(&up)) {
-        mend("undelete -r /a/data");
+        repair("undelete -r /a/data");
     }
     until_lost();
     cloud.assert_has("mirror", "tree");
@@ -235,7 +235,7 @@ fn an_export_that_loses_its_directory_deletes_nothing() {
 
 /// An older disk image of the cluster has the same directories, but outdated contents.
 #[test]
-fn an_older_image_leaves_the_bucket_alone_until_it_takes_the_export_over() {
+fn older_image_does_not_modify_bucket_until_export_is_added_again() {
     let cloud = Cloud::start(Software::Minio);
     let shell = |script: &str| {
         let mut command = std::process::Command::new("sh");

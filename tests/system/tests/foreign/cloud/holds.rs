@@ -11,7 +11,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::Cloud;
 
 #[test]
-fn a_stuck_holder_does_not_lock_others_out() {
+fn stuck_delegation_holder_does_not_block_other_clients() {
     let cloud = Cloud::start(Software::Minio);
     let (up, ctl) = cloud.up();
     ctl.ok("mkdir /w");

@@ -82,7 +82,7 @@ fn store(cloud: &Cloud, ctl: &Ctl, batch: usize) -> Vec<String> {
 }
 
 #[test]
-fn each_janitor_tiers_a_part_and_the_others_take_over() {
+fn janitors_share_tiering_and_take_over_after_a_kill() {
     let cloud = Cloud::start(Software::Minio);
     let mut cluster = Cluster::start(&cloud);
     let ctl = cluster.ctl.clone();
@@ -121,7 +121,7 @@ fn until_all_are_complete(ctl: &Ctl) {
 }
 
 #[test]
-fn each_janitor_has_exports_and_the_others_take_over() {
+fn janitors_share_exports_and_take_over_after_a_kill() {
     let cloud = Cloud::start(Software::Minio);
     let mut cluster = Cluster::start(&cloud);
     let ctl = cluster.ctl.clone();

@@ -18,7 +18,7 @@ use super::tiers::put;
 
 const SIZE: usize = 200_000;
 /// Several times as long as the janitor needs to delete data, with the intervals that these tests use.
-const TEMPTED_FOR: Duration = Duration::from_secs(6);
+const DELETION_WINDOW: Duration = Duration::from_secs(6);
 
 /// A cluster whose clock the test can set.
 struct Site {
@@ -144,11 +144,11 @@ impl Site {
         self.run("rm /brief/bait");
         self.ctl.run(["purge", "/brief", "--yes"]).code(1).says(&["nothing can be purged now", words[0]]);
         // The janitor's map is updated within one heartbeat.
-        std::thread::sleep(TEMPTED_FOR / 3);
+        std::thread::sleep(DELETION_WINDOW / 3);
         self.run("rm /exported/bait");
         let blocks = self.blocks();
         let objects = self.objects();
-        std::thread::sleep(TEMPTED_FOR);
+        std::thread::sleep(DELETION_WINDOW);
         assert!(self.run("ls --deleted /brief").contains("bait"), "{words:?}: collected");
         assert_eq!(self.ctl.names("/expiring"), ["bait"], "{words:?}: expired");
         assert!(self.blocks() >= blocks, "{words:?}: erased");
@@ -157,12 +157,12 @@ impl Site {
     }
 
     /// Checks that the pending deletions now happen, and that nothing else is deleted.
-    fn assert_is_well(&self) {
+    fn assert_recovered(&self) {
         until("the bait expires", TOO_LONG, || self.ctl.names("/expiring").is_empty().then_some(()));
         until("the bait is collected", TOO_LONG, || self.run("ls --deleted /brief").is_empty().then_some(()));
         until("the export deletes", TOO_LONG, || (!self.is_exported()).then_some(()));
         self.assert_has_all();
-        self.assert_history_goes_by_the_clock();
+        self.assert_history_matches_the_clock();
     }
 
     fn assert_has_all(&self) {
@@ -178,7 +178,7 @@ impl Site {
         Ctl::new(self.up.as_ref().unwrap().address()).with_login(self.cloud.path("login")).ok("ls /");
     }
 
-    fn assert_history_goes_by_the_clock(&self) {
+    fn assert_history_matches_the_clock(&self) {
         put(&self.ctl, "/kept/dated", b"before");
         let second = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() + 2;
         let has_passed = || (SystemTime::now() > UNIX_EPOCH + Duration::from_secs(second + 1)).then_some(());
@@ -192,7 +192,7 @@ fn copy(from: &Path, to: &Path) {
     run(Command::new("cp").arg("-a").args([from, to]), b"", TOO_LONG).ok();
 }
 
-fn clock_leaps(site: &mut Site) {
+fn clock_jumps(site: &mut Site) {
     site.set_clock("+400d");
     site.assert_in_doubt(&["jumped 400 days ahead", "gc run --trust-clock"]);
     site.ctl.refused("gc run", &["--trust-clock"]);
@@ -280,14 +280,14 @@ fn survives(replicas: usize, mishaps: &[fn(&mut Site)]) {
     for mishap in mishaps {
         site.prepare();
         mishap(&mut site);
-        site.assert_is_well();
+        site.assert_recovered();
     }
     site.back_up();
     site.ctl.assert_clean();
 }
 
 const CLOCKS: [fn(&mut Site); 3] =
-    [clock_leaps, clock_is_wrong_at_a_start, clock_is_a_little_wrong_at_a_start];
+    [clock_jumps, clock_is_wrong_at_a_start, clock_is_a_little_wrong_at_a_start];
 const COPIES: [fn(&mut Site); 2] = [a_copy_is_tried, shards_go_back];
 
 #[test]
@@ -312,7 +312,7 @@ fn three_hosts_survive_copies() {
 
 /// Stores without a `clock` file trust their host's clock, as 0.4.0 stores did.
 #[test]
-fn one_command_frees_a_cluster_whose_time_stands_still() {
+fn trust_clock_recovers_cluster_with_stalled_time() {
     let mut site = Site::new(1);
     site.run("gc pause");
     for offset in ["+90d", "+0"] {
@@ -326,7 +326,7 @@ fn one_command_frees_a_cluster_whose_time_stands_still() {
     site.until_status_says(&["90 days ahead of the clocks", "gc run --trust-clock"]);
     site.back_up();
     site.run("gc run --trust-clock");
-    site.assert_history_goes_by_the_clock();
+    site.assert_history_matches_the_clock();
     put(&site.ctl, "/locked/later", b"later");
     site.run("object-lock --for 1d /locked/later");
     site.ctl.refused("mv /locked/later /kept", &["locked until"]);
@@ -336,7 +336,7 @@ fn one_command_frees_a_cluster_whose_time_stands_still() {
 }
 
 #[test]
-fn a_bucket_is_restored_read_only_beside_its_cluster() {
+fn read_only_restore_works_while_original_cluster_runs() {
     let cloud = Cloud::start(Software::Minio);
     let (_living, ctl) = cloud.up();
     put(&ctl, "/file", &bytes(SIZE, 1));

@@ -21,7 +21,7 @@ fn assert_nothing_to_do(ctl: &Ctl, ends: &str) {
 }
 
 #[test]
-fn what_s3fs_and_rclone_have_stored_is_imported_as_it_was() {
+fn objects_from_s3fs_and_rclone_are_imported_unchanged() {
     let cloud = Cloud::start(Software::Minio);
     let (up, ctl) = cloud.up_with(&[], &[]);
     cloud.shell(
@@ -65,7 +65,7 @@ fn failures_of_sync(ctl: &Ctl, source: &str, destination: &str) -> String {
 }
 
 #[test]
-fn an_odd_object_fails_alone_and_by_name() {
+fn sync_reports_failing_objects_by_name_and_copies_the_rest() {
     const UNPACKED: &str = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n1\r\nx\r\n0\r\n\r\n";
     const ENCRYPTED: &str = "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 3\r\n\
         etag: \"0123456789abcdef0123456789abcdef\"\r\nlast-modified: Fri, 01 Jan 2021 00:00:00 GMT\r\n\
@@ -143,7 +143,7 @@ fn an_odd_object_fails_alone_and_by_name() {
 }
 
 #[test]
-fn only_many_denials_in_a_row_end_a_sync() {
+fn sync_aborts_only_after_many_consecutive_denials() {
     const FILES: usize = 100;
     let cloud = Cloud::start(Software::Garage);
     let (up, ctl) = cloud.up_with(&[], &[]);
@@ -173,7 +173,7 @@ fn only_many_denials_in_a_row_end_a_sync() {
 }
 
 #[test]
-fn azure_has_its_own_names_order_and_folders() {
+fn sync_handles_azure_naming_ordering_and_folders() {
     let cloud = Cloud::start(Software::Azurite);
     let (up, ctl) = cloud.up_with(&[], &[]);
     let kept = ["a", "aＡ", "a😀", "b", "Ａ", "😀", "😀Ａ", "😀😀"];

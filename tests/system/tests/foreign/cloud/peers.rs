@@ -51,7 +51,7 @@ async fn read(client: Client, contents: &[u8]) -> u64 {
     client.metrics().cache.peer_bytes
 }
 
-fn read_anew(up: &Up, contents: &[u8]) -> u64 {
+fn read_with_new_client(up: &Up, contents: &[u8]) -> u64 {
     runtime().block_on(async { read(up.client().await, contents).await })
 }
 
@@ -77,12 +77,12 @@ fn four_hosts_fetch_a_cold_file_once() {
 
 /// CA-1, CA-2.
 #[test]
-fn a_damaged_stopped_or_killed_peer_fails_no_read() {
+fn reads_succeed_with_damaged_stopped_or_killed_peer() {
     let cloud = Cloud::start(Software::Minio);
     let (up, ctl) = cloud.up();
     let contents = store(&ctl, 24 * MIB);
     let mut host = Host::start(&ctl, "a");
-    assert!(read_anew(&up, &contents) > 0);
+    assert!(read_with_new_client(&up, &contents) > 0);
     until("the peer has it", TOO_LONG, || {
         let found = json(host.address, "/api/files/location?path=/c/f");
         (found["peers"][0]["cached_bytes"] == contents.len()).then_some(())
@@ -92,11 +92,11 @@ fn a_damaged_stopped_or_killed_peer_fails_no_read() {
     {
         fs::write(path, bytes(path.metadata().unwrap().len() as usize, 2)).unwrap();
     }
-    read_anew(&up, &contents);
+    read_with_new_client(&up, &contents);
     host.process.signal(Signal::STOP);
-    assert_eq!(read_anew(&up, &contents), 0);
+    assert_eq!(read_with_new_client(&up, &contents), 0);
     host.process.kill();
-    assert_eq!(read_anew(&up, &contents), 0);
+    assert_eq!(read_with_new_client(&up, &contents), 0);
     until("it is forgotten", TOO_LONG, || {
         json(up.address(), "/api/peers")["peers"].as_array().unwrap().is_empty().then_some(())
     });
@@ -105,7 +105,7 @@ fn a_damaged_stopped_or_killed_peer_fails_no_read() {
 
 /// CA-4.
 #[test]
-fn peers_are_only_those_with_the_same_login() {
+fn caches_are_shared_only_with_the_same_login() {
     let cloud = Cloud::start(Software::Minio);
     let (up, admin) = cloud.up();
     let contents = store(&admin, 5 * MIB);

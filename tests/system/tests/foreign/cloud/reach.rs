@@ -32,7 +32,7 @@ fn watch_uploads(cloud: &Arc<Cloud>, size: u64) -> Arc<AtomicU64> {
 /// together, and each one that finishes allows at most two more. At most 21 are therefore in flight, even if
 /// the machine stalls.
 #[test]
-fn sync_and_export_send_their_bytes_once_over_a_slow_line() {
+fn sync_and_export_upload_data_once_over_a_slow_link() {
     const TIMEOUT: &str = "--cloud-timeout=30s";
     const FILES: u64 = 32;
     const SIZE: u64 = 200_000;
@@ -58,7 +58,7 @@ fn sync_and_export_send_their_bytes_once_over_a_slow_line() {
 }
 
 #[test]
-fn keys_and_issuers_come_from_the_environment_or_else_from_a_profile() {
+fn credentials_and_ca_bundle_come_from_environment_then_profile() {
     let folder = scratch();
     let path = |name: &str| folder.path().join(name).display().to_string();
     let request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -subj /CN=s3 -keyout s3.key -out s3.crt \

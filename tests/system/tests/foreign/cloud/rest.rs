@@ -88,7 +88,7 @@ fn files_are_stored_served_in_ranges_and_deleted() {
 }
 
 #[test]
-fn neither_a_web_page_nor_another_user_of_the_host_can_use_it() {
+fn web_pages_and_other_local_users_are_rejected() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let host = Host::start(&up.ctl().in_folder(folder.path()), "a");

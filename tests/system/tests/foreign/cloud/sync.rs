@@ -75,22 +75,22 @@ fn both_ways_through_faults(software: Software) {
 }
 
 #[test]
-fn both_ways_with_minio() {
+fn sync_round_trip_with_minio() {
     both_ways_through_faults(Software::Minio);
 }
 
 #[test]
-fn both_ways_with_garage() {
+fn sync_round_trip_with_garage() {
     both_ways_through_faults(Software::Garage);
 }
 
 #[test]
-fn both_ways_with_azurite() {
+fn sync_round_trip_with_azurite() {
     both_ways_through_faults(Software::Azurite);
 }
 
 #[test]
-fn a_listing_has_pages_may_lag_and_erases_nothing() {
+fn sync_handles_paginated_and_stale_listings_without_deleting_files() {
     let cloud = Cloud::start(Software::Garage);
     let ((up, ctl), url) = (cloud.up_with(&[], &[]), cloud.server.url("many"));
     for n in 0..1100 {
@@ -122,7 +122,7 @@ fn a_listing_has_pages_may_lag_and_erases_nothing() {
 }
 
 #[test]
-fn a_file_that_a_mount_has_not_published_makes_and_changes_no_object() {
+fn unpublished_files_do_not_create_or_modify_objects() {
     let cloud = Cloud::start(Software::Garage);
     let (up, ctl) = cloud.up_with(&[], &[]);
     write(&cloud.path("tree/again"), "earlier");
@@ -177,7 +177,7 @@ fn keys_that_are_not_paths_are_reported_and_the_rest_is_copied() {
 }
 
 #[test]
-fn an_empty_bucket_is_a_source_and_an_empty_prefix_is_a_mistake() {
+fn sync_accepts_empty_bucket_but_rejects_empty_prefix() {
     let cloud = Cloud::start(Software::Minio);
     let (up, ctl) = cloud.up_with(&[], &[]);
     let bucket = cloud.server.url("");
@@ -193,7 +193,7 @@ fn an_empty_bucket_is_a_source_and_an_empty_prefix_is_a_mistake() {
 }
 
 #[test]
-fn wrong_settings_get_one_message_without_the_credentials() {
+fn invalid_settings_give_one_error_without_leaking_credentials() {
     for software in [Software::Minio, Software::Azurite] {
         let cloud = Cloud::start(software);
         let ((up, ctl), url, variables) = (cloud.up_with(&[], &[]), cloud.server.url("p"), cloud.variables());

@@ -88,22 +88,22 @@ fn files_live_in_the_bucket(software: Software) {
 }
 
 #[test]
-fn files_live_in_minio() {
+fn files_are_stored_in_minio() {
     files_live_in_the_bucket(Software::Minio);
 }
 
 #[test]
-fn files_live_in_garage() {
+fn files_are_stored_in_garage() {
     files_live_in_the_bucket(Software::Garage);
 }
 
 #[test]
-fn files_live_in_azurite() {
+fn files_are_stored_in_azurite() {
     files_live_in_the_bucket(Software::Azurite);
 }
 
 #[test]
-fn spans_are_copied_leave_the_disks_and_come_back() {
+fn spans_move_to_the_bucket_and_back_to_the_disks() {
     let cloud = Cloud::start(Software::Minio);
     let ((up, ctl), large) = (cloud.up(), format!("/a/{LARGE}"));
     make_files(&cloud.path("tree"));
@@ -194,7 +194,7 @@ fn draining_the_last_bucket_brings_every_span_back() {
 
 /// TI-1.
 #[test]
-fn a_kill_between_the_object_and_its_proof_loses_nothing() {
+fn kill_between_upload_and_proof_loses_no_data() {
     let cloud = Cloud::start(Software::Garage);
     let ((up, ctl), contents) = (cloud.up(), bytes(3 * MIB, 1));
     ctl.ok("mkdir /a");
@@ -225,7 +225,7 @@ fn a_kill_between_the_object_and_its_proof_loses_nothing() {
 
 /// TI-1.
 #[test]
-fn either_tier_makes_up_for_what_the_other_has_lost() {
+fn each_tier_recovers_data_lost_by_the_other() {
     let cloud = Cloud::start(Software::Minio);
     let ((up, ctl), contents) = (cloud.up(), bytes(3 * MIB, 1));
     ctl.ok("mkdir /a /b");
@@ -257,7 +257,7 @@ fn either_tier_makes_up_for_what_the_other_has_lost() {
 }
 
 #[test]
-fn an_object_with_other_bytes_is_found_by_a_reader_and_replaced() {
+fn corrupt_object_is_detected_by_a_reader_and_replaced() {
     let cloud = Cloud::start(Software::Minio);
     let ((up, ctl), contents) = (cloud.up(), bytes(3 * MIB, 1));
     ctl.ok("mkdir /a");
@@ -278,7 +278,7 @@ fn an_object_with_other_bytes_is_found_by_a_reader_and_replaced() {
 }
 
 #[test]
-fn what_does_not_fit_on_the_disks_spills() {
+fn data_spills_to_the_bucket_when_disks_are_full() {
     let cloud = Cloud::start(Software::Minio);
     let (up, ctl) = cloud.up_with(&[&cloud.disk()], &[("EGGS_TEST_DISK_BYTES", (4 * MIB).to_string())]);
     ctl.ok("mkdir /a");
@@ -294,7 +294,7 @@ fn what_does_not_fit_on_the_disks_spills() {
 }
 
 #[test]
-fn a_bucket_that_is_away_is_waited_for_and_never_given_up() {
+fn offline_bucket_is_waited_for_and_never_written_off() {
     let cloud = Cloud::start(Software::Minio);
     let options = [&cloud.disk(), "--cloud-timeout=2s", "--lost-after=1s"];
     let contents = bytes(MIB, 1);
@@ -339,7 +339,7 @@ fn a_bucket_that_is_away_is_waited_for_and_never_given_up() {
 }
 
 #[test]
-fn one_of_two_hosts_serves_a_bucket_and_another_cluster_is_refused_it() {
+fn bucket_fails_over_between_hosts_and_rejects_another_cluster() {
     let cloud = Cloud::start(Software::Garage);
     let daemons = Daemons::start(&cloud.path("daemons"));
     let ctl = cloud.ctl(&daemons.ctl());

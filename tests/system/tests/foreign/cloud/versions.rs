@@ -19,7 +19,7 @@ fn mc(cloud: &Cloud, words: &str) {
 }
 
 #[test]
-fn a_bucket_that_keeps_erased_blocks_is_a_finding_until_it_is_mended() {
+fn doctor_reports_bucket_that_keeps_erased_blocks_until_fixed() {
     let cloud = Cloud::start(Software::Minio);
     mc(&cloud, "version enable server/eggs");
     mc(&cloud, "ilm rule add --prefix other/ --noncurrent-expire-days 1 server/eggs");
@@ -61,7 +61,7 @@ fn a_bucket_that_keeps_erased_blocks_is_a_finding_until_it_is_mended() {
 /// MinIO verifies a digest but does not require one, so the proxy rejects uploads without a digest, as AWS
 /// does.
 #[test]
-fn a_bucket_with_a_default_retention_takes_objects_and_parts() {
+fn bucket_with_default_retention_accepts_objects_and_parts() {
     let cloud = Cloud::start(Software::Minio);
     mc(&cloud, "rb server/eggs");
     mc(&cloud, "mb --with-lock server/eggs");
@@ -93,7 +93,7 @@ fn a_bucket_with_a_default_retention_takes_objects_and_parts() {
 }
 
 #[test]
-fn an_import_names_what_stays_behind() {
+fn import_reports_what_was_not_copied() {
     let cloud = Cloud::start(Software::Minio);
     let (up, ctl) = cloud.up_with(&[], &[]);
     mc(&cloud, "version enable server/eggs");

@@ -19,7 +19,7 @@ pub fn add_minio(python: &mut Command, minio: &BucketServer) {
 }
 
 #[test]
-fn random_requests_get_the_same_answers() {
+fn random_requests_get_the_same_responses_as_from_minio() {
     let folder = scratch();
     let minio = BucketServer::start(Software::Minio, folder.path());
     let cluster = Cluster::start().with_admin_key();

@@ -4,7 +4,7 @@
 use super::{Cluster, beside, passes};
 
 #[test]
-fn pages_of_other_origins_upload_and_read() {
+fn cross_origin_pages_can_upload_and_read() {
     let options = [
         "--s3-cors-origin=http://app.test:*,https://*.example.test",
         "--s3-domain=s3.test",

@@ -8,14 +8,14 @@ use eggs_tests::{MountedDirectory, Readiness};
 use super::{Cluster, SUITE_TOO_LONG, beside, passes};
 
 #[test]
-fn command_lines_work() {
+fn command_line_clients_work() {
     let cluster = Cluster::start();
     passes(cluster.pytest().arg(beside("clients.py")));
     cluster.ctl.assert_clean();
 }
 
 #[test]
-fn javascript_works() {
+fn javascript_sdk_works() {
     let modules = std::env::var_os("EGGS_TEST_NODE_MODULES").expect("EGGS_TEST_NODE_MODULES has the SDK");
     let cluster = Cluster::start();
     passes(cluster.client("node").env("NODE_PATH", modules).arg(beside("javascript/sdk.cjs")));

@@ -72,7 +72,7 @@ fn curl(key: &str, method: &str, url: &str) -> Outcome {
 }
 
 #[test]
-fn stored_objects_have_their_contents_headers_and_tags() {
+fn stored_objects_keep_their_contents_headers_and_tags() {
     let data = scratch();
     let (up, address) = start("0.3.0", data.path());
     let key = up.ctl().ok("cat /examples/key").text();
@@ -93,7 +93,7 @@ fn stored_objects_have_their_contents_headers_and_tags() {
 }
 
 #[test]
-fn a_stored_bucket_has_its_versions_locks_and_rules() {
+fn stored_bucket_keeps_its_versions_locks_and_rules() {
     let data = scratch();
     let (up, address) = start("0.4.0", data.path());
     let key = up.ctl().ok("cat /examples/owner").text();
@@ -102,7 +102,7 @@ fn a_stored_bucket_has_its_versions_locks_and_rules() {
 }
 
 #[test]
-fn a_stored_move_has_versions_at_both_keys() {
+fn stored_moved_object_has_versions_at_both_keys() {
     let data = scratch();
     let (up, address) = start("0.5.0", data.path());
     let key = up.ctl().ok("cat /examples/owner").text();

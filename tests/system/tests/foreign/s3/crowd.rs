@@ -29,7 +29,7 @@ fn wait_for_next(clients: &Process, request: &str) {
 }
 
 #[test]
-fn answers_hold_while_gateways_are_killed() {
+fn responses_stay_correct_while_gateways_are_killed() {
     let cluster = Cluster::start();
     let mut python = cluster.python();
     cluster.ctl.ok("policy set / keep=0s --now");
@@ -72,7 +72,7 @@ fn answers_hold_while_gateways_are_killed() {
 }
 
 #[test]
-fn parts_that_no_object_uses_are_collected_although_the_bucket_keeps_its_past() {
+fn unused_parts_are_collected_even_if_bucket_keeps_history() {
     let cluster = Cluster::start();
     let python = |script: &str| {
         let script = format!("from conftest import *; bucket = Bucket(connect(), 'bucket'); {script}");

@@ -90,12 +90,12 @@ fn assert_restore_has_all(up: Up) {
 }
 
 #[test]
-fn a_file_is_written_changed_and_read_through_any_door() {
+fn file_is_written_changed_and_read_through_every_interface() {
     run_table("versions.py", &[]);
 }
 
 #[test]
-fn every_way_to_copy_carries_every_property() {
+fn every_copy_method_preserves_every_property() {
     let folder = scratch();
     let second = Up::start(&folder.path().join("data"));
     let login = folder.path().join("login");

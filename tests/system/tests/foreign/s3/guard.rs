@@ -22,17 +22,17 @@ fn run_guard(scheme: &str, options: &[&str]) {
 
 /// S3-1, S3-4, S3-5.
 #[test]
-fn bad_requests_change_nothing_and_hold_little() {
+fn bad_requests_change_nothing_and_use_few_resources() {
     run_guard("http", &["--memory=64"]);
 }
 
 #[test]
-fn the_same_holds_over_tls_1_2() {
+fn bad_requests_change_nothing_over_tls_1_2() {
     run_guard("https", &["--tls-certificate=certificate.pem", "--tls-key=key.pem"]);
 }
 
 #[test]
-fn directories_come_and_go_with_their_keys() {
+fn directories_are_created_and_removed_with_their_keys() {
     let cluster = Cluster::start();
     let mut pytest = cluster.pytest();
     passes(pytest.arg(beside("paths.py")));
@@ -40,7 +40,7 @@ fn directories_come_and_go_with_their_keys() {
 }
 
 #[test]
-fn plain_http_beyond_loopback_must_be_asked_for() {
+fn plain_http_beyond_loopback_requires_a_flag() {
     run(program("eggs-s3").arg("--listen=0.0.0.0:0"), b"", TOO_LONG)
         .code(1)
         .says(&["certificate", "--plain"]);

@@ -253,7 +253,7 @@ impl<'a> ModelRound<'a> {
 }
 
 #[test]
-fn versions_locks_and_permissions_hold_through_every_door() {
+fn versions_locks_and_permissions_hold_through_every_interface() {
     let world = ModelCluster::start(&[]);
     let mut random = rng("steps");
     let mut numbers = 0..;

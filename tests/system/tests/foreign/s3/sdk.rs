@@ -32,7 +32,7 @@ fn boto3_works_over_tls() {
 }
 
 #[test]
-fn a_key_has_the_rights_of_its_user() {
+fn access_key_has_the_permissions_of_its_user() {
     run_tests(&Cluster::start(), "rights.py");
 }
 
@@ -42,7 +42,7 @@ fn objects_have_versions() {
 }
 
 #[test]
-fn lifecycle_rules_are_policies() {
+fn lifecycle_rules_map_to_policies() {
     run_tests(&Cluster::start_with(&["--tier-interval=200ms"], &[]), "lifecycle.py");
 }
 
@@ -56,7 +56,7 @@ fn objects_are_files() {
 }
 
 #[test]
-fn lists_of_versions_reach_boto3_rclone_and_s3fs() {
+fn version_listings_work_with_boto3_rclone_and_s3fs() {
     let s3fs = std::env::var_os("EGGS_TEST_S3FS_PYTHON").expect("EGGS_TEST_S3FS_PYTHON names a Python");
     let cluster = Cluster::start().with_admin_key();
     let mount = MountedDirectory::start_by(&cluster.ctl, &cluster.path("mount"), "/", &[]);
@@ -66,6 +66,6 @@ fn lists_of_versions_reach_boto3_rclone_and_s3fs() {
 }
 
 #[test]
-fn duckdb_and_delta_lake_keep_tables() {
+fn duckdb_and_delta_lake_can_store_tables() {
     run_tests(&Cluster::start(), "tables.py");
 }

@@ -69,7 +69,7 @@ impl Cluster {
 }
 
 #[test]
-fn each_janitor_erases_a_part_and_none_what_a_held_backup_names() {
+fn janitors_share_erasing_and_spare_blocks_of_a_held_backup() {
     let folder = scratch();
     let mut cluster = Cluster::start(Daemons::start(&folder.path().join("cluster")));
     let ctl = cluster.daemons.ctl().with_secret(cluster.daemons.secret());

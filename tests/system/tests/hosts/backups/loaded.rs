@@ -71,7 +71,7 @@ fn repairs_once_resumed(runtime: &Runtime, up: &Up) {
 
 /// The janitor erases blocks `EGGS_TEST_ROUNDS` times between `backup now` and the kill.
 #[test]
-fn all_metadata_and_two_disks_are_lost_under_load() {
+fn restores_after_losing_all_metadata_and_two_disks_under_load() {
     seed();
     let folder = scratch();
     let runtime = runtime();

@@ -102,7 +102,7 @@ impl SurvivingDisks {
 
 /// `EGGS_TEST_ROUNDS` sets the number of kills at random moments.
 #[test]
-fn a_restore_that_is_refused_or_killed_loses_nothing() {
+fn refused_or_killed_restore_loses_nothing() {
     let folder = scratch();
     let runtime = runtime();
     let [site, stranger, data] = ["site", "stranger", "data"].map(|name| folder.path().join(name));

@@ -117,7 +117,7 @@ fn restore_first_host(hosts: &mut Hosts, aside: &Path) {
 }
 
 #[test]
-fn three_hosts_come_back_from_the_disks_of_one() {
+fn three_hosts_are_restored_from_the_disks_of_one() {
     let folder = scratch();
     let config = HostsConfig { closed: true, ..HostsConfig::new(HOSTS) };
     let mut hosts = Hosts::prepare(&folder.path().join("cluster"), config);

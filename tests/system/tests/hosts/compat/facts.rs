@@ -55,7 +55,7 @@ impl Facts {
 }
 
 #[test]
-fn what_is_gone_or_asked_for_anew_breaks_a_promise() {
+fn removed_option_or_new_requirement_breaks_compatibility() {
     let facts = |facts: &[&str]| {
         let mut all = Facts::default();
         all.add("ls".to_owned(), facts.iter().map(|fact| (*fact).to_owned()).collect());

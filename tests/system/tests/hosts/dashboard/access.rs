@@ -19,7 +19,7 @@ pub fn user(ctl: &Ctl, folder: &Path, name: &str, role: &str) -> Ctl {
 /// DB-1. The cluster runs as another user, so the browser is unauthenticated, as it would be on another
 /// machine.
 #[test]
-fn a_link_logs_in_once() {
+fn login_link_works_only_once() {
     let owner = OtherUser::new();
     let up = Up::start_by(&owner);
     let folder = scratch();
@@ -62,7 +62,7 @@ fn a_link_logs_in_once() {
 /// DB-2. The browser belongs to the user who runs the cluster, and its ended session must not make it an
 /// admin (WI-13).
 #[test]
-fn a_session_ends_with_the_role_of_its_user() {
+fn session_ends_when_the_role_of_its_user_changes() {
     let folder = scratch();
     let up = Up::start_with(&folder.path().join("data"), &["--replicas", "3"]);
     let ann = user(&up.ctl(), folder.path(), "ann", "admin");
@@ -123,7 +123,7 @@ fn a_user_without_a_role_sees_only_what_is_granted() {
 
 /// DB-3.
 #[test]
-fn other_sites_trigger_nothing() {
+fn cross_site_requests_are_rejected() {
     let folder = scratch();
     let other = scratch();
     let open = Daemons::start(folder.path());
@@ -167,7 +167,7 @@ fn other_sites_trigger_nothing() {
 }
 
 #[test]
-fn an_open_cluster_needs_a_link_only_for_what_needs_its_secret() {
+fn open_cluster_requires_a_link_only_for_actions_that_need_the_secret() {
     let folder = scratch();
     let daemons = Daemons::start(folder.path());
     let anybody = Browser::at(format!("http://{}", daemons.shuckle()));
@@ -195,7 +195,7 @@ fn an_open_cluster_needs_a_link_only_for_what_needs_its_secret() {
 
 /// DB-3. The host name may belong to a proxy, or to another site that points its name at this address.
 #[test]
-fn under_another_name_an_open_cluster_shows_its_health_but_no_files() {
+fn open_cluster_shows_health_but_no_files_under_another_host_name() {
     let folder = scratch();
     let daemons = Daemons::start(folder.path());
     let other = Browser::at(format!("https://{}", daemons.shuckle())).with("host: eggs.example");
@@ -239,7 +239,7 @@ fn an_upload_without_a_login_ends_when_the_cluster_closes() {
 }
 
 #[test]
-fn browsers_get_a_certificate_that_stays_or_the_operators() {
+fn browsers_get_a_persistent_or_operator_supplied_certificate() {
     let folder = scratch();
     let data = folder.path().join("data");
     let other = folder.path().join("other.pem");

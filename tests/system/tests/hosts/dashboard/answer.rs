@@ -92,7 +92,7 @@ fn until_counted(up: &Up, kind: &str, count: u32) {
 }
 
 #[test]
-fn a_failing_export_and_a_stuck_repair_beside_a_lost_disk_show_everywhere() {
+fn failing_export_stuck_repair_and_lost_disk_are_reported_everywhere() {
     let folder = scratch();
     let data = folder.path().join("data");
     let start = || {
@@ -130,7 +130,7 @@ fn a_failing_export_and_a_stuck_repair_beside_a_lost_disk_show_everywhere() {
 }
 
 #[test]
-fn settings_without_their_directory_show_everywhere_until_it_is_back() {
+fn settings_of_removed_directory_are_reported_until_it_is_restored() {
     let folder = scratch();
     let up = Up::start_with(&folder.path().join("data"), &["--closed"]);
     let ctl = up.ctl().with_secret(up.data().join("secret"));
@@ -166,7 +166,7 @@ fn settings_without_their_directory_show_everywhere_until_it_is_back() {
 }
 
 #[test]
-fn there_is_an_answer_without_a_quorum() {
+fn health_summary_is_available_without_a_quorum() {
     let folder = scratch();
     let mut hosts = Hosts::start(folder.path(), HostsConfig::new(3));
     let address = format!("--address {}", hosts.address(2, "shuckle"));

@@ -231,7 +231,7 @@ fn every_route_is_described() {
 }
 
 #[test]
-fn the_check_finds_wrong_answers() {
+fn schema_check_rejects_invalid_responses() {
     let schema = json!({
         "type": "object",
         "required": ["a"],

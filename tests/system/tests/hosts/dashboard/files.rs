@@ -42,7 +42,7 @@ pub fn text(value: &Value) -> &str {
 }
 
 #[test]
-fn files_go_up_and_come_down_whole_or_in_ranges() {
+fn files_are_uploaded_and_downloaded_whole_or_in_ranges() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let browser = Browser::logged_in(&up.ctl(), "--role writer");
@@ -77,7 +77,7 @@ fn files_go_up_and_come_down_whole_or_in_ranges() {
 
 /// DB-4.
 #[test]
-fn stored_files_are_no_pages() {
+fn stored_files_are_never_served_as_web_pages() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let browser = Browser::logged_in(&up.ctl(), "");
@@ -194,7 +194,7 @@ fn a_name_is_restored_to_its_path_after_its_directory_was_moved() {
 }
 
 #[test]
-fn space_shows_the_past_and_quotas_and_the_past_names_the_visitor() {
+fn space_shows_history_and_quotas_and_history_names_the_user() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ann = Browser::logged_in(&user(&up.ctl(), folder.path(), "ann", "admin"), "");
@@ -241,7 +241,7 @@ fn space_shows_the_past_and_quotas_and_the_past_names_the_visitor() {
 }
 
 #[test]
-fn pages_have_each_name_once_however_often_it_died() {
+fn paged_listing_shows_a_repeatedly_deleted_name_once() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let name = |n: usize| format!("n{n:04}");

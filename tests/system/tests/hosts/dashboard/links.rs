@@ -214,7 +214,7 @@ fn a_link_shows_its_tree_and_nothing_else() {
 }
 
 #[test]
-fn the_admin_of_a_directory_sees_and_ends_its_links() {
+fn directory_admin_can_list_and_revoke_its_links() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -236,7 +236,7 @@ fn the_admin_of_a_directory_sees_and_ends_its_links() {
 }
 
 #[test]
-fn a_zip_has_a_moving_file_once() {
+fn zip_contains_a_concurrently_moved_file_once() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();

@@ -33,7 +33,7 @@ fn start(folder: &Path) -> (Up, Ctl) {
 }
 
 #[test]
-fn a_grant_covers_what_was_there_with_its_past_its_links_and_its_lenders() {
+fn grant_covers_existing_files_history_links_and_shared_data() {
     let folder = scratch();
     let (up, ann) = start(folder.path());
     let ctl = up.ctl();
@@ -124,7 +124,7 @@ fn a_grant_covers_what_was_there_with_its_past_its_links_and_its_lenders() {
 }
 
 #[test]
-fn between_areas_mv_copies_and_nothing_is_borrowed_until_the_last_grant_is_gone() {
+fn mv_and_cp_copy_data_between_areas_until_last_grant_is_revoked() {
     let folder = scratch();
     let (up, ann) = start(folder.path());
     let ctl = up.ctl();
@@ -172,7 +172,7 @@ fn between_areas_mv_copies_and_nothing_is_borrowed_until_the_last_grant_is_gone(
 }
 
 #[test]
-fn open_files_are_read_on_when_another_grant_is_revoked_and_not_when_their_own_is() {
+fn revoking_a_grant_affects_only_open_files_under_that_grant() {
     let folder = scratch();
     let (up, _) = start(folder.path());
     let ctl = up.ctl();
@@ -203,7 +203,7 @@ fn open_files_are_read_on_when_another_grant_is_revoked_and_not_when_their_own_i
 }
 
 #[test]
-fn a_mount_works_in_its_areas_and_passes_through_the_rest() {
+fn mount_works_in_granted_areas_and_only_traverses_other_directories() {
     let folder = scratch();
     let (up, ann) = start(folder.path());
     let ctl = up.ctl();

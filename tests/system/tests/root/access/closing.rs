@@ -47,7 +47,7 @@ impl Drop for Stop<'_> {
 }
 
 #[test]
-fn programs_go_on_while_their_cluster_is_closed() {
+fn clients_keep_working_while_cluster_is_being_closed() {
     let ann = OtherUser::new();
     let stranger = OtherUser::new();
     let folder = scratch();

@@ -154,7 +154,7 @@ async fn scene(up: &Up) -> AccessFixture {
     let stranger = Plain::connect(up.address()).await;
     let operator = stranger.in_role(up, Role::Admin);
     // Hard links need a level that a new cluster only reaches shortly after it starts.
-    eggs_tests::until_level(&client, eggs_proto::limits::LEVEL_NEEDS).await;
+    eggs_tests::until_level(&client, eggs_proto::limits::LEVEL_0_4_0).await;
     client.mkdir_all("/all/teams").await.unwrap();
     let (foreign, past) = plant(&client, &operator, "/all/teams/foreign", SECRET).await;
     let (own, _) = plant(&client, &operator, "/all/teams/own", "plain").await;
@@ -417,7 +417,7 @@ async fn try_all(scene: &AccessFixture, ann: &Plain) {
 }
 
 #[test]
-fn every_operation_on_foreign_inodes_shows_nothing_and_changes_nothing() {
+fn operations_on_foreign_inodes_leak_and_change_nothing() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     runtime().block_on(async {
@@ -433,7 +433,7 @@ fn every_operation_on_foreign_inodes_shows_nothing_and_changes_nothing() {
 }
 
 #[test]
-fn a_block_is_read_only_with_the_users_own_ticket_for_it() {
+fn block_reads_require_the_users_own_ticket() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     runtime().block_on(async {

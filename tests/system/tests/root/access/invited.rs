@@ -27,7 +27,7 @@ const HOSTS: usize = 3;
 const UNINVITED: usize = HOSTS;
 
 #[test]
-fn only_invited_hosts_get_in_and_only_encrypted() {
+fn closed_cluster_admits_only_invited_hosts_over_tls() {
     let network = Network::new(HOSTS + 1);
     let network = Arc::new(network);
     let folder = scratch();

@@ -10,7 +10,7 @@ use tonic::Code;
 use super::plain::{Plain, key, login};
 
 #[test]
-fn a_program_needs_its_login_and_one_header() {
+fn grpc_client_needs_only_a_login_and_one_header() {
     let user = OtherUser::new();
     let up = Up::start_by(&user);
     let theirs = up.ctl().run_by(&user);

@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use eggs_client::{Client, Login, Replace};
 use eggs_proto::InodeId;
-use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::limits::LEVEL_0_4_0;
 use eggs_tests::{Up, runtime, scratch, until_level};
 
 use super::rights::limited;
@@ -67,7 +67,7 @@ async fn replace_and_move(client: &Client) {
 }
 
 #[test]
-fn a_grant_opens_neither_lenders_nor_former_names_outside_its_area() {
+fn grant_does_not_expose_lenders_or_former_names_outside_its_area() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -75,7 +75,7 @@ fn a_grant_opens_neither_lenders_nor_former_names_outside_its_area() {
     ctl.ok("mkdir -p /team/x /team/y");
     let ann = limited(&ctl, folder.path(), "ann");
     let client = runtime.block_on(up.client());
-    runtime.block_on(until_level(&client, LEVEL_NEEDS));
+    runtime.block_on(until_level(&client, LEVEL_0_4_0));
     let before = runtime.block_on(fill(&client));
     // The lock preserves the parity that the new policy would remove (BK-7).
     ctl.ok("snapshot create safe /team/x --for 1d --locked");

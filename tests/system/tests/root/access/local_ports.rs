@@ -24,7 +24,7 @@ fn take_port(address: SocketAddr) -> Forger {
 
 /// WI-14: covers passes, heartbeats, logins and invitations.
 #[test]
-fn a_program_on_the_port_of_a_service_learns_nothing() {
+fn impostor_on_a_service_port_receives_no_credentials() {
     let folder = scratch();
     let login = folder.path().join("login");
     let joined = folder.path().join("joined");
@@ -65,7 +65,7 @@ fn a_program_on_the_port_of_a_service_learns_nothing() {
 
 /// The cluster secret is sent at the start of streams between stores, and in heartbeats.
 #[test]
-fn an_open_cluster_keeps_its_secret_once_it_is_upgraded() {
+fn upgraded_open_cluster_never_sends_its_secret_unencrypted() {
     let folder = scratch();
     let mut hosts = Hosts::start(folder.path(), HostsConfig::new(3));
     runtime().block_on(async {
@@ -88,7 +88,7 @@ fn an_open_cluster_keeps_its_secret_once_it_is_upgraded() {
 
 /// WI-14: a process must know of the upgrade before the registry has replied.
 #[test]
-fn a_process_knows_from_its_start_that_the_cluster_was_upgraded() {
+fn process_knows_at_startup_that_cluster_was_upgraded() {
     let folder = scratch();
     let mut daemons = Daemons::start(folder.path());
     for name in Daemons::names() {
@@ -182,7 +182,7 @@ fn stores_and_reads(ctl: &Ctl) {
 /// The user who runs the cluster makes the connections to it, as with `ssh -L`. The client cannot reach the
 /// address in the map.
 #[test]
-fn a_login_has_its_own_role_through_a_forwarded_port() {
+fn login_keeps_its_own_role_through_a_forwarded_port() {
     let network = Network::new(1);
     let folder = scratch();
     let up = network.on_host(0, || Up::start(&folder.path().join("data")));
@@ -250,7 +250,7 @@ fn a_login_works_through_a_port_that_another_host_forwards() {
 }
 
 #[test]
-fn login_takes_the_addresses_of_its_line_if_the_named_ones_do_not_answer() {
+fn login_falls_back_to_its_embedded_addresses() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let file = folder.path().join("login");

@@ -18,7 +18,7 @@ use super::NOT_LET_IN;
 const REGISTRY: &str = "/eggs.v1.RegistryService/Call";
 
 #[test]
-fn another_user_gets_in_by_a_login_only() {
+fn another_local_user_needs_a_login() {
     let user = OtherUser::new();
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
@@ -48,7 +48,7 @@ fn another_user_gets_in_by_a_login_only() {
 /// The user who runs the cluster is an admin when using no login. When using a login, that user has only the
 /// login's rights.
 #[test]
-fn a_removed_login_is_refused_also_if_the_local_user_has_it() {
+fn removed_login_is_refused_even_for_the_local_user() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -100,7 +100,7 @@ fn root_is_a_stranger_to_the_cluster_of_another_user() {
 
 /// The kernel reports a socket as owned by root once its process has closed it.
 #[test]
-fn whoever_has_gone_already_is_a_stranger() {
+fn already_disconnected_caller_is_treated_as_a_stranger() {
     let user = OtherUser::new();
     let folder = scratch();
     let mut up = Up::start(&folder.path().join("data"));

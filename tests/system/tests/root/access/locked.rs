@@ -3,7 +3,7 @@
 
 use eggs_client::Client;
 use eggs_proto::access::Role;
-use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::limits::LEVEL_0_4_0;
 use eggs_proto::pb::registry_reply::Result as Answer;
 use eggs_proto::pb::registry_request::Op;
 use eggs_proto::{InodeId, flags, pb};
@@ -97,14 +97,14 @@ async fn attack_loans(thief: &Plain, loan: pb::Loan) {
 }
 
 #[test]
-fn an_admins_login_takes_nothing_from_a_locked_snapshot() {
+fn admin_login_cannot_remove_data_from_a_locked_snapshot() {
     let folder = scratch();
     let up = Up::start_with(&folder.path().join("data"), &["--closed"]);
     let ctl = up.ctl();
     let runtime = runtime();
     let client = runtime.block_on(up.client());
     until_hard_links_are_allowed(&up);
-    runtime.block_on(until_level(&client, LEVEL_NEEDS));
+    runtime.block_on(until_level(&client, LEVEL_0_4_0));
     write_private(&folder.path().join("admin"), &ctl.add_user("adam", "admin"));
     let admin = ctl.with_login(folder.path().join("admin"));
     let ann = limited(&ctl, folder.path(), "ann");

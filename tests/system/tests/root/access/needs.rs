@@ -12,7 +12,7 @@ use eggs_client::{
 };
 use eggs_client_core::needs::{Destroyer, Duty, Need};
 use eggs_proto::access::Role;
-use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::limits::LEVEL_0_4_0;
 use eggs_proto::names::ANCHORED;
 use eggs_proto::pass::Pass;
 use eggs_proto::{InodeId, Time, pb};
@@ -448,14 +448,14 @@ impl Cell {
 }
 
 #[test]
-fn no_destroyer_takes_what_is_needed_and_a_purge_takes_it_once_it_is_not() {
+fn needed_versions_survive_all_destroyers_and_are_purged_once_unneeded() {
     let folder = scratch();
     let options = ["--collect-interval=200ms", "--garbage-interval=1s", "--tier-interval=500ms"];
     let up = Up::start_to_collect_with(&folder.path().join("data"), 6, &options);
     let ctl = up.ctl();
     let runtime = runtime();
     until_hard_links_are_allowed(&up);
-    runtime.block_on(async { until_level(&up.client().await, LEVEL_NEEDS).await });
+    runtime.block_on(async { until_level(&up.client().await, LEVEL_0_4_0).await });
     let client = runtime.block_on(up.client());
     let programs = runtime.block_on(Programs::start(&up));
     // These files must have expired before the snapshots of `/` are made, which would keep them.
@@ -506,7 +506,7 @@ fn no_destroyer_takes_what_is_needed_and_a_purge_takes_it_once_it_is_not() {
             DestroyerInterface::CommandWithGrant => faults.extend(cell.command(&ann)),
             DestroyerInterface::CommandOfMember => faults.extend(cell.command(&member)),
             DestroyerInterface::Library => {
-                dead.iter().for_each(|death| drop(runtime.block_on(client.purge(death))))
+                dead.iter().for_each(|death| drop(runtime.block_on(client.purge(death))));
             }
             DestroyerInterface::RequestWithGrant => {
                 dead.into_iter().for_each(|death| runtime.block_on(request_purge(&plain, death)));

@@ -143,7 +143,7 @@ async fn allowed(caller: &Plain, role: Role) -> [Vec<u32>; 4] {
 }
 
 #[test]
-fn each_role_may_do_what_the_table_says() {
+fn role_permissions_match_the_table() {
     let user = OtherUser::new();
     let up = Up::start_by(&user);
     runtime().block_on(async {
@@ -215,7 +215,7 @@ fn is_not_half_done(ctl: &Ctl, writer: &Ctl) {
 }
 
 #[test]
-fn people_may_do_what_their_role_says() {
+fn commands_are_permitted_according_to_role() {
     let user = OtherUser::new();
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
@@ -253,7 +253,7 @@ fn people_may_do_what_their_role_says() {
 
 /// Both names have a line break, which the log escapes.
 #[test]
-fn the_log_names_what_was_refused() {
+fn audit_log_names_refused_operations() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     // Once this succeeds, all services have joined the cluster.

@@ -12,7 +12,7 @@ use tonic::Code;
 use super::plain::{Plain, key, login};
 
 #[test]
-fn a_pass_is_good_in_its_cluster_as_it_was_signed() {
+fn pass_is_valid_only_unmodified_and_in_its_cluster() {
     let user = OtherUser::new();
     let up = Up::start_by(&user);
     runtime().block_on(async {
@@ -43,7 +43,7 @@ fn a_pass_is_good_in_its_cluster_as_it_was_signed() {
 }
 
 #[test]
-fn the_passes_of_a_user_end_with_the_user() {
+fn removing_a_user_invalidates_their_passes() {
     let user = OtherUser::new();
     let up = Up::start_by(&user);
     let theirs = up.ctl().run_by(&user);
@@ -75,7 +75,7 @@ fn the_passes_of_a_user_end_with_the_user() {
 }
 
 #[test]
-fn programs_go_on_while_the_registry_is_away() {
+fn clients_keep_working_while_registry_is_offline() {
     const HALF: usize = 8 << 20;
     let user = OtherUser::new();
     let folder = scratch();

@@ -49,7 +49,7 @@ fn documented(words: &str) -> String {
 }
 
 #[test]
-fn programs_in_python_get_in() {
+fn python_clients_can_access_the_cluster() {
     let folder = scratch();
     let python = Python::new(folder.path().join("python"));
     one_of_0_1_0(&python, &folder.path().join("data"));

@@ -5,7 +5,7 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use eggs_client::{Client, Login};
-use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::limits::LEVEL_0_4_0;
 use eggs_tests::{MountedDirectory, Up, bytes, runtime, scratch, until_level};
 
 use super::rights::limited;
@@ -14,12 +14,12 @@ use super::rights::limited;
 const LIFETIME: Duration = Duration::from_secs(600);
 
 #[test]
-fn locks_keys_and_uploads_outlast_the_revoke_of_another_grant() {
+fn locks_keys_and_uploads_survive_revoking_another_grant() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
     let runtime = runtime();
-    runtime.block_on(async { until_level(&up.client().await, LEVEL_NEEDS).await });
+    runtime.block_on(async { until_level(&up.client().await, LEVEL_0_4_0).await });
     let user = limited(&ctl, folder.path(), "ann");
     // Both directories are on one shard, where a single lease could hold all the locks.
     for command in [

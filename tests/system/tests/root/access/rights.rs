@@ -31,7 +31,7 @@ fn is_denied<T>(result: Result<T, ClientError>) -> bool {
 }
 
 #[test]
-fn grants_and_keys_are_listed_and_ended_while_the_shards_are_down() {
+fn listing_and_revoking_grants_works_while_shards_are_down() {
     let folder = scratch();
     let mut daemons = Daemons::start_closed(folder.path());
     let ctl = daemons.ctl().with_secret(daemons.secret());
@@ -48,7 +48,7 @@ fn grants_and_keys_are_listed_and_ended_while_the_shards_are_down() {
 }
 
 #[test]
-fn the_login_of_a_gateway_wins_over_a_secret_in_its_environment() {
+fn gateway_login_takes_precedence_over_secret_in_environment() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let login = folder.path().join("login");
@@ -63,7 +63,7 @@ fn the_login_of_a_gateway_wins_over_a_secret_in_its_environment() {
 }
 
 #[test]
-fn a_refused_mount_says_that_the_secret_does_not_help() {
+fn refused_mount_explains_that_the_secret_is_not_used() {
     let folder = scratch();
     let [data, login, mountpoint] = ["data", "login", "mount"].map(|name| folder.path().join(name));
     let up = Up::start(&data);
@@ -79,7 +79,7 @@ fn a_refused_mount_says_that_the_secret_does_not_help() {
 
 /// RG-37, GC-14.
 #[test]
-fn snapshots_hold_against_the_admin_of_their_directory() {
+fn snapshots_are_protected_from_their_directorys_admin() {
     use pb::registry_request::Op;
 
     let folder = scratch();
@@ -122,7 +122,7 @@ fn snapshots_hold_against_the_admin_of_their_directory() {
 }
 
 #[test]
-fn the_registry_shows_a_limited_user_nothing_of_others() {
+fn registry_hides_other_users_data_from_a_limited_user() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -189,7 +189,7 @@ fn the_registry_shows_a_limited_user_nothing_of_others() {
 
 /// RG-25.
 #[test]
-fn a_running_client_follows_its_grants() {
+fn running_client_picks_up_grant_changes() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();

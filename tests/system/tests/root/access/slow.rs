@@ -37,7 +37,7 @@ async fn say(mut stream: impl AsyncRead + AsyncWrite + Unpin, bytes: &[u8]) {
 }
 
 #[test]
-fn half_open_connections_end_and_hinder_nobody() {
+fn half_open_connections_time_out_without_blocking_others() {
     let user = OtherUser::new();
     let up = Up::start_by(&user);
     let address = up.address();
@@ -77,7 +77,7 @@ fn half_open_connections_end_and_hinder_nobody() {
 }
 
 #[test]
-fn nonsense_is_refused_before_and_inside_tls() {
+fn garbage_is_refused_before_and_inside_tls() {
     seed();
     let user = OtherUser::new();
     let mut up = Up::start_by(&user);

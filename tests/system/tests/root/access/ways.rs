@@ -1,19 +1,19 @@
 //! Tests that above their areas, users with grants see only the names that lead to those areas (AR-3).
 
 use eggs_client::{Client, ListOptions, Login};
-use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::limits::LEVEL_0_4_0;
 use eggs_tests::{TOO_LONG, Up, runtime, scratch, until, until_level};
 
 use super::rights::limited;
 
 #[test]
-fn a_user_lists_the_ways_to_the_grants_now_and_in_the_past() {
+fn user_sees_only_current_and_past_paths_to_granted_areas() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
     let runtime = runtime();
     let client = runtime.block_on(up.client());
-    runtime.block_on(until_level(&client, LEVEL_NEEDS));
+    runtime.block_on(until_level(&client, LEVEL_0_4_0));
     let ann = limited(&ctl, folder.path(), "ann");
     ctl.ok("mkdir -p /team/a /team/theirs /team/x /other /secret");
     ctl.ok("touch /team/file");

@@ -34,7 +34,7 @@ fn status(address: SocketAddr, method: &str, path: &str, headers: &str) -> u16 {
 
 /// DA-8.
 #[test]
-fn a_web_page_can_change_nothing_in_an_open_cluster() {
+fn web_page_cannot_modify_an_open_cluster() {
     let folder = scratch();
     let daemons = Daemons::start(folder.path());
     let shuckle = daemons.shuckle();

@@ -93,7 +93,7 @@ fn a_failure_is_shrunk_kept_and_replayed() {
 }
 
 #[test]
-fn a_replay_has_the_recorded_order_and_time() {
+fn replay_reproduces_recorded_order_and_timing() {
     let mut scene = ChaosFixture::new();
     let [a, b] = ["a", "b"].map(|client| scene.mount(client, "--trace trace --meta-ttl 0 --rename-delay 1h"));
     fs::create_dir(b.join("lock")).unwrap();
@@ -144,7 +144,7 @@ fn each_mount_runs_the_command() {
 }
 
 #[test]
-fn what_is_no_finding_has_another_exit_code() {
+fn errors_other_than_findings_use_a_different_exit_code() {
     let scene = ChaosFixture::new();
     let broken = with_script(&scene, "run", "echo always; exit 3").code(2).stderr;
     assert_has(&broken, "  | always\neggsctl: chaos: the command failed with exit code 3 on a plain mirror");
@@ -168,7 +168,7 @@ fn what_is_no_finding_has_another_exit_code() {
 }
 
 #[test]
-fn a_run_that_is_ended_leaves_nothing_that_a_sweep_does_not_take() {
+fn interrupted_run_leaves_no_mounts_after_a_sweep() {
     let scene = ChaosFixture::new();
     for signal in [Signal::INT, Signal::HUP, Signal::KILL] {
         // The tests may run under `nohup`.

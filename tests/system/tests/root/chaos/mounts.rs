@@ -20,7 +20,7 @@ fn has_ended(server: i32) -> bool {
 }
 
 #[test]
-fn places_that_are_not_fit_are_refused() {
+fn unsuitable_paths_are_refused() {
     let mut scene = ChaosFixture::new();
     for directory in ["empty", "full/x", "backing/inside"] {
         scene.directory(directory);
@@ -64,7 +64,7 @@ fn places_that_are_not_fit_are_refused() {
 }
 
 #[test]
-fn bad_values_are_wrong_usage() {
+fn invalid_values_are_usage_errors() {
     let scene = ChaosFixture::new();
     for (option, reason) in [
         ("--meta-ttl -5", "a time from 0"),
@@ -87,7 +87,7 @@ fn bad_values_are_wrong_usage() {
 }
 
 #[test]
-fn under_the_name_chaosfs_flags_win_over_variables_and_these_over_defaults() {
+fn chaosfs_alias_prefers_flags_then_variables_then_defaults() {
     let scene = ChaosFixture::new();
     symlink(binary("eggsctl"), scene.path("chaosfs")).unwrap();
     let chaosfs = |words: &str, variables: &[(&str, &str)]| {
@@ -133,7 +133,7 @@ fn under_the_name_chaosfs_flags_win_over_variables_and_these_over_defaults() {
 }
 
 #[test]
-fn in_the_foreground_it_logs_and_unmounts_however_it_ends() {
+fn foreground_mount_logs_and_always_unmounts_on_exit() {
     let mut scene = ChaosFixture::new();
     let mountpoint = scene.directory("m");
     for signal in [Some(Signal::INT), Some(Signal::TERM), Some(Signal::KILL), None] {
@@ -158,7 +158,7 @@ fn in_the_foreground_it_logs_and_unmounts_however_it_ends() {
 }
 
 #[test]
-fn the_sweep_takes_dead_and_busy_mounts_and_no_others() {
+fn sweep_removes_dead_and_busy_chaos_mounts_only() {
     let mut scene = ChaosFixture::new();
     scene.directory("other");
     let (dead, server) = scene.mount_from("other", "dead", "");
@@ -184,7 +184,7 @@ fn the_sweep_takes_dead_and_busy_mounts_and_no_others() {
 }
 
 #[test]
-fn mounts_that_start_at_once_get_one_server() {
+fn concurrent_mounts_share_one_server() {
     let scene = ChaosFixture::new();
     let mount = |name| {
         scene.directory(name);
@@ -195,7 +195,7 @@ fn mounts_that_start_at_once_get_one_server() {
 }
 
 #[test]
-fn orders_from_another_mount_namespace_are_refused() {
+fn commands_from_another_mount_namespace_are_refused() {
     let mut scene = ChaosFixture::new();
     scene.mount("a", "");
     let mut settle = Command::new("unshare");
@@ -204,7 +204,7 @@ fn orders_from_another_mount_namespace_are_refused() {
 }
 
 #[test]
-fn users_need_no_root() {
+fn unprivileged_users_can_use_chaos_mounts() {
     let scene = ChaosFixture::new();
     let user = OtherUser::new();
     // All processes that the script started are killed when it ends, so no process waits for a mount forever.
@@ -215,7 +215,7 @@ fn users_need_no_root() {
 }
 
 #[test]
-fn a_cluster_is_a_backing() {
+fn cluster_can_be_used_as_backing() {
     let mut scene = ChaosFixture::new();
     let up = Up::start(&scene.path("data"));
     up.ctl().ok("mkdir /shared");

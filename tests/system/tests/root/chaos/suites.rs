@@ -44,7 +44,7 @@ fn a_mirror_agrees_with_its_backing_on_names_and_attributes() {
 /// The `classic` preset runs with a second client, for which the old bytes are kept. The writer must never
 /// see those bytes (CH-2).
 #[test]
-fn one_client_reads_what_it_has_written() {
+fn client_reads_its_own_writes() {
     let mut scene = ChaosFixture::new();
     fs::write(scene.path("settings"), FSX).unwrap();
     let mut random = rng("fsx");

@@ -25,7 +25,7 @@ fn errno<T>(result: io::Result<T>) -> Option<Errno> {
 }
 
 #[test]
-fn clients_see_each_other_late_and_the_trace_says_why() {
+fn changes_reach_other_clients_late_and_trace_gives_reasons() {
     let mut scene = ChaosFixture::new();
     for name in ["written", "moved", "removed"] {
         fs::write(scene.path("backing").join(name), "former").unwrap();
@@ -67,7 +67,7 @@ fn clients_see_each_other_late_and_the_trace_says_why() {
 }
 
 #[test]
-fn with_other_users_modes_and_owners_are_never_stale() {
+fn modes_and_owners_are_never_stale_with_allow_other() {
     let mut scene = ChaosFixture::new();
     fs::write(scene.path("backing/f"), "former").unwrap();
     let [a, b] = ["a", "b"].map(|client| scene.mount(client, &format!("{LATE} --allow-other")).join("f"));
@@ -79,7 +79,7 @@ fn with_other_users_modes_and_owners_are_never_stale() {
 }
 
 #[test]
-fn only_what_is_named_is_late_slow_or_fails() {
+fn delays_and_failures_apply_only_to_selected_operations() {
     let mut scene = ChaosFixture::new();
     let [a, b] = ["a", "b"].map(|client| scene.mount(client, &format!("{LATE} --only *.late")));
     for name in ["f.late", "f"] {
@@ -106,7 +106,7 @@ fn only_what_is_named_is_late_slow_or_fails() {
 }
 
 #[test]
-fn a_lock_is_waited_for_and_the_wait_can_be_ended() {
+fn lock_waits_block_and_can_be_interrupted() {
     let mut scene = ChaosFixture::new();
     let [a, b] = ["a", "b"].map(|client| scene.mount(client, "--preset nfs --debug"));
     let held = File::create(a.join("lock")).unwrap();
@@ -185,7 +185,7 @@ fn is_like_its_twin(scene: &mut ChaosFixture, name: &str, options: &str) -> bool
 }
 
 #[test]
-fn the_backing_is_what_the_successful_changes_make_it() {
+fn backing_reflects_exactly_the_successful_changes() {
     for round in 0..rounds(1) {
         let mut scene = ChaosFixture::new();
         assert!(is_like_its_twin(&mut scene, &format!("dropped{round}"), "--drop-prob 0.1"), "CH-1");

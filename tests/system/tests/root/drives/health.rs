@@ -131,7 +131,7 @@ fn a_drive_with_missing_or_shortened_segments_is_checked_without_a_command() {
 }
 
 #[test]
-fn a_drive_without_free_inodes_is_full_and_is_named() {
+fn drive_without_free_inodes_is_reported_as_full() {
     let folder = scratch();
     let drives = mount_drives(folder.path(), [256; 2]);
     let (_up, ctl) = start_on(folder.path(), &drives);
@@ -150,7 +150,7 @@ fn a_drive_without_free_inodes_is_full_and_is_named() {
 }
 
 #[test]
-fn a_drain_that_does_not_fit_asks_first_and_doctor_names_the_real_layout() {
+fn oversized_drain_asks_for_confirmation_and_doctor_reports_actual_layout() {
     let folder = scratch();
     let drives = mount_drives(folder.path(), [64; 3]);
     let (_up, ctl) = start_on(folder.path(), &drives);
@@ -175,7 +175,7 @@ fn a_drain_that_does_not_fit_asks_first_and_doctor_names_the_real_layout() {
 }
 
 #[test]
-fn a_scrub_of_one_drive_finds_a_loss_that_stays_on_record_until_it_is_purged() {
+fn data_loss_found_by_scrub_is_reported_until_purged() {
     let folder = scratch();
     let drives = mount_drives(folder.path(), [256]);
     let disk = disk_of(&drives[0]);
@@ -203,7 +203,7 @@ fn a_scrub_of_one_drive_finds_a_loss_that_stays_on_record_until_it_is_purged() {
 }
 
 #[test]
-fn a_small_drive_adds_space_and_commands_that_cost_safety_ask_first() {
+fn small_drive_adds_space_and_unsafe_commands_ask_for_confirmation() {
     let folder = scratch();
     let [a, b, c, small] = mount_drives(folder.path(), [128, 128, 128, 16]);
     let drives = [a, b, c];

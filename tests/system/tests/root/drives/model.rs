@@ -117,7 +117,7 @@ fn new_slot(folder: &Path, number: usize, rng: &mut impl Rng) -> Slot {
 }
 
 #[test]
-fn health_is_true_after_every_event_of_the_hardware() {
+fn reported_health_is_accurate_after_every_hardware_event() {
     use Event::{Add, Corrupt, Drain, FailWrites, Restart, Return, RollBack, Unplug};
     let folder = scratch();
     let mut rng = rng("hardware");

@@ -11,7 +11,7 @@ use eggs_tests::{MountedDirectory, TOO_LONG, Up, run, scratch, seed, until};
 use super::writing::script;
 
 #[test]
-fn acls_are_as_on_a_local_disk() {
+fn acls_behave_as_on_a_local_disk() {
     let folder = scratch();
     fs::set_permissions(folder.path(), Permissions::from_mode(0o755)).unwrap();
     let at = |name: &str| folder.path().join(name);

@@ -65,7 +65,7 @@ fn cached_bytes(directory: &Path) -> u64 {
 }
 
 #[test]
-fn what_one_program_has_read_or_written_is_a_hit_for_the_next() {
+fn data_read_or_written_by_one_client_is_cached_for_the_next() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let mut all = store(&up, &SIZES);
@@ -119,7 +119,7 @@ impl Drop for StopReadersGuard<'_> {
 
 /// CA-1, CA-2
 #[test]
-fn files_that_are_flipped_cut_swapped_and_deleted_under_readers_are_misses() {
+fn cache_files_damaged_during_reads_count_as_misses() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let all = store(&up, &[9000, 9000, 300_001, 300_001, 2 * MIB]);
@@ -167,7 +167,7 @@ fn files_that_are_flipped_cut_swapped_and_deleted_under_readers_are_misses() {
 
 /// CA-2
 #[test]
-fn a_frozen_full_or_read_only_disk_fails_no_read() {
+fn frozen_full_or_read_only_cache_disk_never_fails_a_read() {
     let folder = scratch();
     let directory = folder.path().join("cache");
     let disk = SlowDisk::mount(&directory, 64 << 20);
@@ -212,7 +212,7 @@ fn a_frozen_full_or_read_only_disk_fails_no_read() {
 
 /// CA-3
 #[test]
-fn eight_programs_keep_to_the_size_and_a_scan_leaves_hits() {
+fn concurrent_clients_respect_size_limit_and_scans_still_get_hits() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let all = store(&up, &[100_000; 160]);
@@ -282,7 +282,7 @@ fn commands_warm_list_drop_and_prune() {
 }
 
 #[test]
-fn an_offline_mount_reads_what_it_has_read_and_never_undoes_its_changes() {
+fn offline_mount_serves_cached_data_and_keeps_its_own_changes() {
     let folder = scratch();
     let mut up = Up::start(&folder.path().join("data"));
     let all = store(&up, &[SIZES[0], SIZES[1], SIZES[2], 5]);

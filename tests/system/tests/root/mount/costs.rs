@@ -94,7 +94,7 @@ fn copy(from: &File, at: usize, to: &File, offset: usize, length: usize) {
 }
 
 #[test]
-fn a_change_costs_what_was_changed() {
+fn change_stores_only_the_changed_data() {
     Hosts::run(|hosts| {
         let (mut contents, whole) = hosts.write("f", 8 * MIB);
         let stored = hosts.count(STORED, || {
@@ -186,7 +186,7 @@ fn du_does_not_count_holes() {
 }
 
 #[test]
-fn a_copy_borrows_from_any_shard_and_from_the_past() {
+fn copy_shares_data_across_shards_and_with_snapshots() {
     Hosts::run(|hosts| {
         let (contents, _) = hosts.write("f", 3 * MIB);
         hosts.ctl.ok("snapshot create before /");
@@ -212,7 +212,7 @@ fn a_copy_borrows_from_any_shard_and_from_the_past() {
 }
 
 #[test]
-fn a_copy_has_the_unpublished_changes_of_that_moment() {
+fn copy_includes_unpublished_changes_made_before_it() {
     Hosts::run(|hosts| {
         let mut source = bytes(6 * MIB, 1);
         let mut target = Vec::new();
@@ -244,7 +244,7 @@ fn a_copy_has_the_unpublished_changes_of_that_moment() {
 }
 
 #[test]
-fn changes_of_a_long_file_that_lost_its_name_can_be_undeleted() {
+fn changes_to_a_replaced_large_file_can_be_undeleted() {
     Hosts::run(|hosts| {
         hosts.open("f").set_len(1 << 30).unwrap();
         let file = hosts.open("f");
@@ -262,7 +262,7 @@ fn changes_of_a_long_file_that_lost_its_name_can_be_undeleted() {
 }
 
 #[test]
-fn pages_of_a_written_file_do_not_fetch_a_cell_each() {
+fn page_reads_of_a_writable_file_do_not_fetch_whole_cells() {
     Hosts::run(|hosts| {
         let contents = bytes(3 * MIB, 1);
         fs::write(hosts.there.join("f"), &contents).unwrap();

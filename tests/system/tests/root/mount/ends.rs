@@ -83,7 +83,7 @@ fn mount_and_umount_find_their_helpers() {
 }
 
 #[test]
-fn what_is_not_stored_at_the_end_is_said() {
+fn unstored_files_are_reported_at_unmount() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();

@@ -62,7 +62,7 @@ impl Handle {
 }
 
 #[test]
-fn handles_outlast_caches_and_mounts_and_open_nothing_else() {
+fn handles_survive_cache_drops_and_restarts_and_never_open_other_files() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();

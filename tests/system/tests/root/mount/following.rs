@@ -39,7 +39,7 @@ fn assert_next(mut file: &File, expected: &str) {
 }
 
 #[test]
-fn an_open_file_follows_growth_and_nothing_else() {
+fn open_file_follows_appends_but_not_rewrites() {
     on_two_hosts(&["--meta-ttl", "0"], |here, there| {
         append(&here.join("log"), "first\n");
         let mut tail = File::open(there.join("log")).unwrap();
@@ -91,7 +91,7 @@ fn a_log_that_both_hosts_append_to_is_followed() {
 }
 
 #[test]
-fn output_is_shown_while_it_grows_and_a_copy_is_not() {
+fn growing_log_is_visible_before_close_but_a_copy_is_not() {
     on_two_hosts(&[], |here, there| {
         let long = "an earlier line\n".repeat(200_000);
         fs::write(here.join("long"), &long).unwrap();
@@ -144,7 +144,7 @@ fn a_mapping_is_stored_when_its_program_has_ended() {
 }
 
 #[test]
-fn an_open_log_keeps_the_attributes_that_another_host_gives_it() {
+fn open_log_keeps_attributes_set_by_another_host() {
     on_two_hosts(&["--meta-ttl", "0"], |here, there| {
         let mut log = OpenOptions::new().append(true).create(true).open(here.join("log")).unwrap();
         let there = there.join("log");

@@ -64,7 +64,7 @@ fn collect_stats(path: &Path, below: &Path, all: &mut BTreeMap<String, String>) 
 }
 
 #[test]
-fn a_tree_is_made_from_memory_and_stored_as_it_was_shown() {
+fn tree_created_from_memory_is_stored_with_the_same_metadata() {
     with_cluster(|up, folder| {
         let metrics = reserve_port();
         let mount = MountedDirectory::start(
@@ -149,7 +149,7 @@ fn a_link_and_an_unlink_move_a_file_without_look_ups() {
 }
 
 #[test]
-fn appends_to_a_file_with_pieces_ask_nothing_and_are_stored_as_they_were_shown() {
+fn appends_to_file_with_pieces_need_no_reads_and_keep_metadata() {
     for durable in ["--durable=close", FSYNC] {
         with_cluster(|up, folder| {
             eggs_tests::until_hard_links_are_allowed(up);
@@ -185,7 +185,7 @@ fn appends_to_a_file_with_pieces_ask_nothing_and_are_stored_as_they_were_shown()
 }
 
 #[test]
-fn another_host_finds_what_was_closed_and_takes_part() {
+fn another_host_sees_closed_files_and_can_write_to_the_directory() {
     for durable in ["--durable=close", FSYNC] {
         with_cluster(|up, folder| {
             let [here, there] = super::two_mounts(up.address(), folder, &[durable]);
@@ -212,7 +212,7 @@ fn another_host_finds_what_was_closed_and_takes_part() {
 }
 
 #[test]
-fn a_killed_holder_leaves_a_prefix_of_whole_files_with_all_that_was_promised() {
+fn killed_mount_leaves_a_prefix_of_whole_files_including_all_durable_ones() {
     for durable in ["--durable=close", FSYNC] {
         with_cluster(|up, folder| {
             let mut mount = MountedDirectory::start(up.address(), &folder.join("m"), &[durable]);
@@ -311,7 +311,7 @@ fn reports_one_failure(mount: &MountedDirectory) {
 }
 
 #[test]
-fn a_late_rename_neither_moves_nor_replaces_the_file_of_another() {
+fn late_rename_neither_moves_nor_replaces_another_clients_file() {
     for (theirs, both) in [("0", "theirswarm"), ("1", "warmtheirs")] {
         with_cluster(|up, folder| {
             let mut mount = MountedDirectory::start(up.address(), &folder.join("m"), &[FSYNC]);
@@ -324,7 +324,7 @@ fn a_late_rename_neither_moves_nor_replaces_the_file_of_another() {
 }
 
 #[test]
-fn a_file_that_is_open_in_a_late_directory_is_saved() {
+fn open_file_in_directory_created_after_lease_expiry_is_saved() {
     with_cluster(|up, folder| {
         let mut mount = MountedDirectory::start(up.address(), &folder.join("m"), &[FSYNC]);
         let (top, file) = outlive_the_lease(up, &mut mount, "other", 0, |top| {
@@ -341,7 +341,7 @@ fn a_file_that_is_open_in_a_late_directory_is_saved() {
 }
 
 #[test]
-fn a_version_that_was_made_late_can_be_changed() {
+fn version_stored_after_lease_expiry_can_be_changed() {
     with_cluster(|up, folder| {
         let mut mount = MountedDirectory::start(up.address(), &folder.join("m"), &[FSYNC]);
         let (top, file) = outlive_the_lease(up, &mut mount, "other", 1, |top| {
@@ -387,7 +387,7 @@ fn a_file_that_cannot_be_stored_stops_its_queue_and_can_be_undeleted() {
 }
 
 #[test]
-fn a_queue_is_applied_after_its_lease_and_undoes_nothing() {
+fn queue_applied_after_lease_expiry_keeps_other_clients_changes() {
     with_cluster(|up, folder| {
         let mut mount = MountedDirectory::start(up.address(), &folder.join("m"), &[FSYNC]);
         let ctl = up.ctl();
@@ -412,7 +412,7 @@ fn a_queue_is_applied_after_its_lease_and_undoes_nothing() {
 }
 
 #[test]
-fn the_past_has_every_version_of_a_queue() {
+fn history_contains_every_queued_version() {
     with_cluster(|up, folder| {
         let mount = MountedDirectory::start(up.address(), &folder.join("m"), &[FSYNC]);
         let top = mount.path().join("d");
@@ -432,7 +432,7 @@ fn the_past_has_every_version_of_a_queue() {
 }
 
 #[test]
-fn a_kept_listing_shows_every_change() {
+fn cached_listing_reflects_every_change() {
     with_cluster(|up, folder| {
         let metrics = reserve_port();
         let mount =

@@ -99,7 +99,7 @@ fn in_use(ctl: &Ctl, path: &str) -> u64 {
 }
 
 #[test]
-fn a_purge_leaves_what_programs_use_until_they_close_it() {
+fn purge_spares_open_files_until_they_are_closed() {
     let folder = scratch();
     let up = cluster(folder.path(), &[]);
     let ctl = up.ctl();
@@ -213,7 +213,7 @@ fn kill_the_writer_of_a_linked_file(ctl: &Ctl, folder: &Path) {
 }
 
 #[test]
-fn written_bytes_can_be_undeleted_whatever_has_happened_to_their_directory() {
+fn written_data_can_be_undeleted_after_its_directory_is_removed() {
     let folder = scratch();
     let folder = folder.path();
     for (seed, (name, written, zeros)) in (1..).zip(WRITTEN) {
@@ -257,7 +257,7 @@ fn ask_s3(gateway: SocketAddr, request: &str, headers: &str) -> String {
 }
 
 #[test]
-fn a_new_file_is_no_object_before_its_first_publication() {
+fn new_file_is_invisible_to_s3_until_first_published() {
     let folder = scratch();
     let gateway = reserve_port();
     let up = cluster(folder.path(), &["--closed", &format!("--s3={gateway}")]);

@@ -71,7 +71,7 @@ fn read_in_order(directory: &Path) {
 }
 
 #[test]
-fn what_was_written_is_not_fetched_back_and_an_append_reads_nothing() {
+fn written_data_is_not_fetched_back_and_appends_read_nothing() {
     with_mount(|up, top, metrics| {
         fs::create_dir(top.join("new")).unwrap();
         for n in 0..FILES {
@@ -109,7 +109,7 @@ fn what_was_written_is_not_fetched_back_and_an_append_reads_nothing() {
 }
 
 #[test]
-fn files_are_fetched_ahead_in_order_and_the_past_is_asked_for_once() {
+fn sequential_reads_are_prefetched_and_history_is_fetched_once() {
     with_mount(|up, top, metrics| {
         let at = up.ctl().ok("snapshot create --json then /d").json()["at_ns"].to_string();
         let directory = top.join("d");
@@ -140,7 +140,7 @@ fn read_and_list(directory: &File) -> [io::Result<()>; 2] {
 }
 
 #[test]
-fn the_kept_past_ends_with_its_grant_and_with_its_snapshot() {
+fn cached_history_is_dropped_with_its_grant_or_snapshot() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     runtime().block_on(async { until_upgraded(&up.client().await).await });

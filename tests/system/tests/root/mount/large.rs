@@ -54,7 +54,7 @@ fn a_change_in_the_middle_of_a_large_file_takes_little_memory() {
 }
 
 #[test]
-fn what_is_written_in_order_never_reaches_the_local_disk() {
+fn sequential_writes_never_reach_the_local_disk() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let mount = MountedDirectory::start(up.address(), &folder.path().join("m"), &[]);
@@ -114,7 +114,7 @@ fn a_third_long_copy_waits_for_one_of_the_others() {
 }
 
 #[test]
-fn files_that_are_written_in_order_are_longer_than_the_staging_size() {
+fn sequentially_written_files_can_exceed_the_staging_size() {
     const PARTS: usize = 24;
     const LENGTH: u64 = (PARTS * MIB) as u64;
     type Begin = fn(&mut File);

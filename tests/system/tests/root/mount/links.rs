@@ -72,7 +72,7 @@ fn all_names_are_one_file_on_all_hosts() {
 }
 
 #[test]
-fn a_writer_goes_on_when_another_host_links_its_file() {
+fn writer_continues_when_another_host_links_its_file() {
     in_two_mounts(|_, here, there| {
         fs::write(here.join("one/log"), "1").unwrap();
         let mut file = File::options().append(true).open(here.join("one/log")).unwrap();
@@ -86,7 +86,7 @@ fn a_writer_goes_on_when_another_host_links_its_file() {
 }
 
 #[test]
-fn of_two_hosts_that_commit_by_a_link_one_wins() {
+fn exactly_one_of_two_hosts_wins_a_link_race() {
     in_two_mounts(|ctl, here, there| {
         for round in 0..12 {
             let name = format!("{}/{round}", ["one", "other"][round % 2]);
@@ -148,7 +148,7 @@ fn a_writer_removes_and_renames_names_of_a_file_that_others_have_linked() {
 }
 
 #[test]
-fn a_lock_covers_the_family_of_a_linked_file() {
+fn lock_covers_related_files_of_a_linked_file() {
     in_two_mounts(|ctl, here, there| {
         let names = ["db.lock", "db", "db-journal"];
         for name in names {

@@ -54,23 +54,23 @@ fn holder(command: &mut Command) -> Process {
 }
 
 #[test]
-fn locks_conflict_and_end_as_on_one_host() {
+fn locks_conflict_and_are_released_as_on_a_single_host() {
     passes::<2>("rules");
 }
 
 #[test]
-fn a_holder_sees_what_the_one_before_has_changed() {
+fn lock_holder_sees_changes_of_previous_holder() {
     passes::<2>("freshness");
 }
 
 #[test]
-fn a_holder_sees_replaced_directories_and_keeps_the_others() {
+fn lock_holder_sees_replaced_directories_and_keeps_unchanged_ones() {
     passes::<2>("directories");
 }
 
 /// The mount is made to ignore `FUSE_HAS_EXPIRE_ONLY`, because even Debian 12's kernel now supports it.
 #[test]
-fn holders_see_changes_without_the_expiry_of_names() {
+fn lock_holders_see_changes_without_fuse_expire_only() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl().with_variables(&[("EGGS_TEST_NO_EXPIRE_ONLY", "1".to_owned())]);
@@ -84,12 +84,12 @@ fn holders_see_changes_without_the_expiry_of_names() {
 }
 
 #[test]
-fn every_way_to_read_sees_the_whole_file_under_a_lock() {
+fn every_read_method_sees_whole_file_under_lock() {
     passes::<2>("ways_to_read");
 }
 
 #[test]
-fn a_call_for_a_free_lock_ends_early_only_if_its_program_is_killed() {
+fn request_for_free_lock_is_interrupted_only_by_fatal_signal() {
     let folder = scratch();
     let mut up = Up::start(&folder.path().join("data"));
     let mount = MountedDirectory::start(up.address(), &folder.path().join("m"), &["--grace", "10min"]);
@@ -105,7 +105,7 @@ fn a_call_for_a_free_lock_ends_early_only_if_its_program_is_killed() {
 }
 
 #[test]
-fn three_mounts_count_under_a_lock() {
+fn three_mounts_increment_counter_under_lock() {
     passes::<3>("counters");
 }
 
@@ -115,7 +115,7 @@ fn a_wal_is_used_by_one_mount_at_a_time() {
 }
 
 #[test]
-fn waiters_are_interrupted_and_a_killed_holder_lets_go() {
+fn waiters_can_be_interrupted_and_killed_holder_releases_lock() {
     with_mounts([LONG_LOCK_TTL, LONG_LOCK_TTL, &["--locks", "host"]], |_, [one, other, apart]| {
         let mut holder = holder(&mut python("hold", [&one]));
         for mount in [&one, &other] {
@@ -133,7 +133,7 @@ fn waiters_are_interrupted_and_a_killed_holder_lets_go() {
 }
 
 #[test]
-fn flock_meets_eggsctl_lock() {
+fn flock_conflicts_with_eggsctl_lock() {
     with_mounts([LONG_LOCK_TTL], |up, [mount]| {
         let ctl = up.ctl();
         let file = mount.path().join("f");

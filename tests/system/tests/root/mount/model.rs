@@ -161,7 +161,7 @@ fn compare(steps: &[Step], mounts: &[MountedDirectory; 2], memory: &Path) -> Res
 }
 
 #[test]
-fn random_calls_end_as_in_memory() {
+fn random_calls_match_in_memory_filesystem() {
     let folder = scratch();
     let memory = Path::new("/dev/shm");
     let memory = if memory.is_dir() { memory } else { folder.path() };

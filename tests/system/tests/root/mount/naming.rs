@@ -59,7 +59,7 @@ fn a_directory_replaces_an_empty_one() {
 }
 
 #[test]
-fn of_two_hosts_that_take_a_job_by_the_same_rename_one_gets_it() {
+fn only_one_of_two_hosts_wins_the_same_rename() {
     on_two_hosts(|_, one, other| {
         fs::create_dir(one.join("taken")).unwrap();
         fs::write(one.join("current"), "").unwrap();
@@ -88,7 +88,7 @@ fn of_two_hosts_that_take_a_job_by_the_same_rename_one_gets_it() {
 }
 
 #[test]
-fn attributes_go_to_what_another_host_has_just_saved() {
+fn attribute_changes_apply_to_version_saved_by_another_host() {
     on_two_hosts(|ctl, one, other| {
         let chmod = |mode| fs::set_permissions(other.join("f"), Permissions::from_mode(mode));
         let has_mode = |path: &str, mode: u32| {
@@ -121,7 +121,7 @@ fn attributes_go_to_what_another_host_has_just_saved() {
 }
 
 #[test]
-fn a_file_without_a_name_appears_whole_when_it_gets_one() {
+fn unnamed_file_appears_complete_when_linked() {
     on_two_hosts(|ctl, one, other| {
         let unnamed = || {
             File::from(
@@ -163,7 +163,7 @@ fn a_file_without_a_name_appears_whole_when_it_gets_one() {
 }
 
 #[test]
-fn a_walk_finds_every_name_and_the_next_one_every_change() {
+fn tree_walk_finds_all_names_and_next_walk_sees_changes() {
     on_two_hosts(|_, one, other| {
         let leaves: Vec<_> = (0..60).map(|n| one.join(format!("tree/{}/{n}", n % 6))).collect();
         let found =

@@ -7,7 +7,7 @@ use eggs_tests::{MountedDirectory, TOO_LONG, Up, bytes, run, scratch};
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
 #[test]
-fn a_mount_obeys_its_options_and_promises_no_room_that_is_missing() {
+fn mount_obeys_options_and_rejects_fallocate_beyond_free_space() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let contents = bytes(20 << 20, 1);

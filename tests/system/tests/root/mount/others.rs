@@ -9,7 +9,7 @@ use eggs_tests::{MountedDirectory, Process, TOO_LONG, Up, run, scratch, until, w
 use super::InBackground;
 
 #[test]
-fn a_directory_that_was_moved_elsewhere_can_be_moved_on() {
+fn directory_moved_by_another_client_can_be_renamed_again() {
     const MOVES: usize = 8;
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
@@ -39,7 +39,7 @@ fn a_directory_that_was_moved_elsewhere_can_be_moved_on() {
 /// directory that is in use. After failing, `mv` looks the directory up, which moves the cached entry to its
 /// new location.
 #[test]
-fn a_directory_with_a_program_in_it_is_moved_on_by_the_second_mv() {
+fn busy_directory_moved_by_another_client_is_renamed_by_second_mv() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -64,7 +64,7 @@ fn a_directory_with_a_program_in_it_is_moved_on_by_the_second_mv() {
 }
 
 #[test]
-fn a_reader_cannot_open_a_file_to_write_it() {
+fn reader_role_cannot_open_file_for_writing() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl().in_folder(folder.path());
@@ -89,7 +89,7 @@ fn a_reader_cannot_open_a_file_to_write_it() {
 }
 
 #[test]
-fn a_close_that_has_stored_nothing_is_counted() {
+fn failed_close_is_counted_as_error() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();

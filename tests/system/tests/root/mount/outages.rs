@@ -21,7 +21,7 @@ const OUTAGE: Duration = Duration::from_secs(7);
 
 /// The kubelet unmounts a directory after EIO, but not after ETIMEDOUT.
 #[test]
-fn stat_fails_with_eio_while_the_cluster_is_silent() {
+fn stat_fails_with_eio_while_cluster_is_unresponsive() {
     let folder = scratch();
     let mut up = Up::start(&folder.path().join("data"));
     up.ctl().ok("mkdir /d");
@@ -64,7 +64,7 @@ fn a_read_times_out_and_the_next_one_works() {
 }
 
 #[test]
-fn a_write_waits_for_the_disks_of_a_cluster_that_was_away_for_long() {
+fn write_waits_for_disks_after_long_cluster_outage() {
     let folder = scratch();
     let mut daemons = Daemons::start(folder.path());
     let runtime = runtime();
@@ -118,7 +118,7 @@ fn assert_stores(up: &Up, mount: &MountedDirectory, name: &str) {
 }
 
 #[test]
-fn a_dead_cache_disk_is_used_again_after_it_was_frozen_read_only_or_full() {
+fn cache_disk_is_reused_after_being_frozen_read_only_or_full() {
     let folder = scratch();
     let cache = folder.path().join("m.cache");
     let disk = SlowDisk::mount(&cache, 64 << 20);
@@ -165,7 +165,7 @@ fn a_dead_cache_disk_is_used_again_after_it_was_frozen_read_only_or_full() {
 }
 
 #[test]
-fn a_dead_cache_disk_fails_only_the_files_whose_bytes_it_had() {
+fn dead_cache_disk_fails_only_files_staged_on_it() {
     let folder = scratch();
     let disk = SlowDisk::mount(&folder.path().join("m.cache"), 64 << 20);
     let up = Up::start(&folder.path().join("data"));

@@ -59,7 +59,7 @@ fn snapshots_are_listed_and_read_by_name() {
 }
 
 #[test]
-fn a_time_that_is_relative_moves_on() {
+fn relative_time_advances_with_the_clock() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let mount = MountedDirectory::start(up.address(), &folder.path().join("m"), &[]);
@@ -116,7 +116,7 @@ fn a_real_directory_can_be_called_eggs() {
 }
 
 #[test]
-fn a_snapshot_is_mounted_after_the_names_above_it_were_removed_and_purged() {
+fn snapshot_can_be_mounted_after_ancestors_are_removed_and_purged() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();

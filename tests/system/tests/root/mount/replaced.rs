@@ -103,7 +103,7 @@ fn a_mount_follows_its_path() {
 }
 
 #[test]
-fn a_directory_of_a_replaced_tree_is_never_empty() {
+fn directory_of_replaced_tree_never_appears_empty() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -138,7 +138,7 @@ fn a_directory_of_a_replaced_tree_is_never_empty() {
 }
 
 #[test]
-fn a_listing_of_the_root_is_of_one_tree() {
+fn root_listing_never_mixes_two_trees() {
     const FILES: usize = 1000;
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
@@ -176,7 +176,7 @@ pub fn begin_removal(up: &Up, path: &str) {
 }
 
 #[test]
-fn the_name_of_a_replaced_tree_is_no_path_to_it() {
+fn replaced_tree_stays_stale_under_its_temporary_name() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();

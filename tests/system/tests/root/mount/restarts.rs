@@ -90,7 +90,7 @@ impl InBackground {
 }
 
 #[test]
-fn bind_mounts_and_working_directories_outlive_a_process_and_open_files_do_not() {
+fn bind_mounts_and_working_directories_survive_restart_but_open_files_fail() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -146,7 +146,7 @@ fn bind_mounts_and_working_directories_outlive_a_process_and_open_files_do_not()
 }
 
 #[test]
-fn a_volume_keeps_its_path_and_ignores_removals_that_have_ended() {
+fn bind_mount_keeps_its_path_and_ignores_past_removals() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -177,7 +177,7 @@ fn a_volume_keeps_its_path_and_ignores_removals_that_have_ended() {
 }
 
 #[test]
-fn a_process_takes_over_while_the_mounted_path_leads_nowhere() {
+fn new_process_takes_over_while_mounted_path_is_missing() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -205,7 +205,7 @@ fn a_process_takes_over_while_the_mounted_path_leads_nowhere() {
 }
 
 #[test]
-fn umount_waits_for_a_closed_file_that_is_read_through_a_copy() {
+fn umount_waits_for_closed_file_being_read_through_bind_mount() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -227,7 +227,7 @@ fn umount_waits_for_a_closed_file_that_is_read_through_a_copy() {
 }
 
 #[test]
-fn no_request_waits_for_ever_while_no_process_can_answer() {
+fn requests_do_not_hang_while_no_mount_process_can_reply() {
     let folder = scratch();
     let mut up = Up::start(&folder.path().join("data"));
     let mount = InBackground::new(&up.ctl(), folder.path());
@@ -259,7 +259,7 @@ fn no_request_waits_for_ever_while_no_process_can_answer() {
 
 /// Linux 7.3 ends such a wait by itself, so this test exercises MT-18 only on older kernels.
 #[test]
-fn a_process_dies_even_if_a_notice_waits_for_one_of_its_requests() {
+fn process_exits_while_kernel_notification_waits_for_its_request() {
     let folder = scratch();
     let mut daemons = Daemons::start(&folder.path().join("cluster"));
     let ctl = daemons.ctl();
@@ -332,7 +332,7 @@ fn a_process_that_hangs_is_replaced_even_after_an_upgrade() {
 }
 
 #[test]
-fn umount_leaves_the_copies_of_a_mount() {
+fn umount_leaves_copies_in_other_namespaces_working() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl().in_folder(folder.path());
@@ -362,7 +362,7 @@ fn umount_leaves_the_copies_of_a_mount() {
 }
 
 #[test]
-fn only_the_second_signal_of_a_user_ends_a_mount_at_once() {
+fn only_second_signal_from_user_stops_mount_immediately() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -461,7 +461,7 @@ impl Systemd {
 }
 
 #[test]
-fn systemd_keeps_the_connection_and_hears_that_the_mount_answers() {
+fn systemd_stores_fuse_connection_and_receives_watchdog_pings() {
     let folder = scratch();
     let mut up = Up::start(&folder.path().join("data"));
     up.ctl().ok("mkdir /volume");

@@ -6,7 +6,7 @@ use std::io::ErrorKind;
 use eggs_tests::{MountedDirectory, TOO_LONG, Up, bytes, runtime, scratch, until, write_private};
 
 #[test]
-fn a_mount_follows_the_role_of_its_login_and_is_seen_in_top() {
+fn mount_follows_role_changes_and_appears_in_top() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -45,7 +45,7 @@ fn a_mount_follows_the_role_of_its_login_and_is_seen_in_top() {
 }
 
 #[test]
-fn an_expired_login_is_shown_and_a_renewed_one_is_read() {
+fn expired_login_is_reported_and_renewed_login_is_reloaded() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();

@@ -43,7 +43,7 @@ fn until_served_from_cache(directory: &Path, metrics: SocketAddr) {
 }
 
 #[test]
-fn a_mount_asks_nothing_of_a_quiet_tree_and_misses_no_change() {
+fn mount_serves_idle_tree_from_cache_and_sees_every_change() {
     let folder = scratch();
     let mut daemons = Daemons::start(folder.path());
     runtime().block_on(async {

@@ -41,7 +41,7 @@ fn assert_undeleted(up: &Up, path: &str) {
 }
 
 #[test]
-fn killed_writers_keep_what_they_wrote_and_destroy_nothing() {
+fn killed_writers_lose_no_written_or_existing_data() {
     end_writers(&[], |up| {
         assert_undeleted(up, "/kill-old.unfinished");
         let listed = up.ctl().ok("mounts").text();
@@ -54,7 +54,7 @@ fn killed_writers_keep_what_they_wrote_and_destroy_nothing() {
 }
 
 #[test]
-fn killed_writers_leave_whole_files_if_that_is_asked_for() {
+fn killed_writers_leave_only_complete_files_with_whole_files_option() {
     end_writers(&["--whole-files"], |up| assert_undeleted(up, "/kill-new"));
 }
 
@@ -92,7 +92,7 @@ os.kill(os.getpid(), int(sys.argv[4]))";
 }
 
 #[test]
-fn a_mount_that_cannot_see_its_programs_empties_no_file_and_says_so() {
+fn mount_that_cannot_inspect_processes_warns_and_keeps_old_contents() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -130,7 +130,7 @@ fn a_mount_that_cannot_see_its_programs_empties_no_file_and_says_so() {
 }
 
 #[test]
-fn a_new_file_has_no_empty_version_in_the_past() {
+fn new_file_has_no_empty_version_in_history() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -194,7 +194,7 @@ fn a_new_file_stays_usable_when_its_placeholder_is_gone() {
 }
 
 #[test]
-fn a_program_that_outlasts_its_mount_is_not_told_that_its_file_is_stored() {
+fn fsync_fails_for_program_that_outlives_its_mount() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let mut mount = MountedDirectory::start(up.address(), &folder.path().join("m"), &["--grace", "2s"]);
@@ -210,7 +210,7 @@ fn a_program_that_outlasts_its_mount_is_not_told_that_its_file_is_stored() {
 }
 
 #[test]
-fn what_was_written_in_a_directory_that_is_gone_can_be_undeleted() {
+fn file_written_in_removed_directory_can_be_undeleted() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();

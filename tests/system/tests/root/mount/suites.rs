@@ -63,7 +63,7 @@ const MAPPED: &str = "mapread = 20\nmapwrite = 3\ninvalidate = 1\n";
 const FLAKY_PREFIX: &str = "at times: ";
 
 #[test]
-fn names_and_attributes_are_as_on_ext4() {
+fn pjdfstest_results_match_ext4() {
     let folder = scratch();
     let ext4 = folder.path().join("ext4");
     let _disk = SlowDisk::mount(&ext4, EXT4_BYTES);
@@ -129,7 +129,7 @@ fn failed(text: &str) -> BTreeMap<String, String> {
 }
 
 #[test]
-fn failed_tests_are_found_with_what_they_said() {
+fn pjdfstest_failures_are_parsed_with_their_output() {
     let text = "a::b  ok\na::c::dir  FAILED\n\tnot so\n  left: 1\na::d  skipped\n\tno reason\na::e  FAILED\n";
     let expected = [("a::c::dir", "not so left: 1"), ("a::e", "")];
     let expected = expected.map(|(name, said)| (name.to_owned(), said.to_owned()));
@@ -137,7 +137,7 @@ fn failed_tests_are_found_with_what_they_said() {
 }
 
 #[test]
-fn a_file_is_changed_at_random() {
+fn fsx_finds_no_corruption() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let mut random = rng("fsx");

@@ -110,7 +110,7 @@ fn databases_work() {
 }
 
 #[test]
-fn appending_counts_as_it_is_at_each_write() {
+fn append_flag_is_evaluated_at_each_write() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let [one, other] = two_mounts(up.address(), folder.path(), &[]);
@@ -168,7 +168,7 @@ fn a_file_that_was_closed_keeps_its_times() {
 }
 
 #[test]
-fn files_are_changed_in_every_way() {
+fn all_kinds_of_file_modification_work() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl().in_folder(folder.path());
@@ -255,7 +255,7 @@ fn files_are_changed_in_every_way() {
 }
 
 #[test]
-fn two_mounts_see_what_the_other_has_closed() {
+fn two_mounts_have_close_to_open_consistency() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let mounts = two_mounts(up.address(), folder.path(), &["--meta-ttl", "5s"]);

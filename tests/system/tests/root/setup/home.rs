@@ -62,7 +62,7 @@ fn five_services_get_a_new_address() {
 }
 
 #[test]
-fn up_gets_a_new_address_and_another_cluster_gets_no_login() {
+fn up_gets_new_address_and_login_is_not_used_for_another_cluster() {
     let site = Site::new();
     let server = site.machine("server", 1);
     let laptop = site.machine("laptop", 2);
@@ -128,7 +128,7 @@ fn a_reinstalled_system_is_told_to_restore() {
 }
 
 #[test]
-fn disks_of_another_cluster_join_nothing_and_are_restored_without_the_secret() {
+fn disks_of_another_cluster_cannot_join_and_restore_without_secret() {
     let site = Site::new();
     let server = site.machine("server", 1);
     let other = site.machine("other", 2);

@@ -11,7 +11,7 @@ fn with_stored(test: impl FnOnce(&Ctl)) {
 }
 
 #[test]
-fn a_stored_login_has_its_grant_and_nothing_else() {
+fn stored_login_is_limited_to_its_grant() {
     with_stored(|ctl| {
         let home = scratch();
         let login = home.path().join("login");
@@ -38,7 +38,7 @@ fn stored_hard_links_are_one_file() {
 
 /// The file references pieces of a purged file and of its own earlier versions.
 #[test]
-fn stored_shared_contents_outlive_the_files_that_lent_them() {
+fn stored_shared_contents_outlive_their_source_files() {
     with_stored(|ctl| {
         let mut contents: String = (1..=200_000).map(|n| format!("{n}\n")).collect();
         for n in 0..12 {

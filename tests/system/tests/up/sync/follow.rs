@@ -117,7 +117,7 @@ fn stop(follower: &mut Process) {
 }
 
 #[test]
-fn a_follower_sends_what_has_changed_and_another_one_takes_over() {
+fn follower_sends_only_changes_and_standby_takes_over() {
     let folder = scratch();
     let [first, second] = ["first", "second"].map(|name| Site::start(folder.path(), name));
     let login = first.login("site", "reader");
@@ -253,7 +253,7 @@ fn a_follower_continues_with_a_renewed_login() {
 }
 
 #[test]
-fn snapshots_go_on_past_an_unreadable_file_and_status_tells_of_the_follower() {
+fn follower_snapshots_despite_unreadable_file_and_appears_in_status() {
     let folder = scratch();
     let [first, second] = ["first", "second"].map(|name| Site::start(folder.path(), name));
     let status_says =
@@ -275,7 +275,7 @@ fn snapshots_go_on_past_an_unreadable_file_and_status_tells_of_the_follower() {
 }
 
 #[test]
-fn a_follower_fits_its_quota_and_tells_files_with_one_crc_apart() {
+fn follower_stays_within_quota_and_distinguishes_files_with_equal_crc() {
     let folder = scratch();
     let [first, second] = ["first", "second"].map(|name| Site::start(folder.path(), name));
     let put_with_own_crc = |seed| {

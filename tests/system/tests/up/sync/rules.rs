@@ -96,7 +96,7 @@ fn missing_parents_are_made() {
 }
 
 #[test]
-fn patterns_match_characters_and_paths_may_be_marked() {
+fn patterns_match_unicode_characters_and_paths_accept_eggs_prefix() {
     let folder = scratch();
     fs::write(folder.path().join("f"), "f").unwrap();
     let up = Up::start(&folder.path().join("data"));
@@ -127,7 +127,7 @@ fn patterns_match_characters_and_paths_may_be_marked() {
 }
 
 #[test]
-fn get_says_what_it_overwrites() {
+fn get_reports_overwritten_files() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl().in_folder(folder.path());

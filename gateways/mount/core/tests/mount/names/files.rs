@@ -13,7 +13,7 @@ use super::world::{BELIEVED, World, creator, place};
 const ROOT: NodeId = NodeId::ROOT;
 
 #[test]
-fn a_file_that_is_saved_over_keeps_its_number() {
+fn overwritten_file_keeps_its_number() {
     let mut world = World::new();
     world.cluster.put(InodeId::ROOT, "f", InodeType::File);
     let node = world.lookup(ROOT, "f");
@@ -37,7 +37,7 @@ fn a_file_that_is_saved_over_keeps_its_number() {
 }
 
 #[test]
-fn who_has_a_version_open_keeps_it() {
+fn open_handle_keeps_its_version() {
     let mut world = World::new();
     let first = world.cluster.put(InodeId::ROOT, "f", InodeType::File);
     let node = world.lookup(ROOT, "f");
@@ -60,7 +60,7 @@ fn who_has_a_version_open_keeps_it() {
 }
 
 #[test]
-fn another_file_under_the_name_is_another_node() {
+fn different_file_under_the_same_name_gets_a_new_node() {
     let mut world = World::new();
     world.cluster.put(InodeId::ROOT, "f", InodeType::File);
     let node = world.lookup(ROOT, "f");
@@ -78,7 +78,7 @@ fn another_file_under_the_name_is_another_node() {
 }
 
 #[test]
-fn a_file_that_another_host_has_renamed_is_not_opened_by_its_old_name() {
+fn remotely_renamed_file_is_not_opened_by_its_old_name() {
     let mut world = World::new();
     world.cluster.put(InodeId::ROOT, "log", InodeType::File);
     let node = world.lookup(ROOT, "log");
@@ -94,7 +94,7 @@ fn a_file_that_another_host_has_renamed_is_not_opened_by_its_old_name() {
 }
 
 #[test]
-fn a_directory_that_another_host_has_moved_loses_its_old_name() {
+fn remotely_moved_directory_loses_its_old_name() {
     let mut world = World::new();
     let old = world.cluster.put(InodeId::ROOT, "old", InodeType::Directory);
     let new = world.cluster.put(InodeId::ROOT, "new", InodeType::Directory);
@@ -115,7 +115,7 @@ fn a_directory_that_another_host_has_moved_loses_its_old_name() {
 }
 
 #[test]
-fn two_names_of_one_identity_are_two_nodes() {
+fn two_versions_under_different_names_get_separate_nodes() {
     let mut world = World::new();
     let old = world.cluster.put(InodeId::ROOT, "f", InodeType::File);
     let node = world.lookup(ROOT, "f");
@@ -131,7 +131,7 @@ fn two_names_of_one_identity_are_two_nodes() {
 }
 
 #[test]
-fn what_is_unlinked_stays_open() {
+fn unlinked_file_stays_open() {
     let mut world = World::new();
     let made = world.make(ROOT, "f", New::File, 0o644).unwrap();
     let node = made.shown.node;
@@ -169,7 +169,7 @@ fn renames_move_nodes() {
 }
 
 #[test]
-fn answers_older_than_a_change_are_not_believed() {
+fn answers_older_than_a_local_change_are_not_cached() {
     let mut world = World::new();
     let made = world.make(ROOT, "f", New::File, 0o644).unwrap();
     world.now += BELIEVED;
@@ -200,14 +200,14 @@ fn answers_older_than_a_change_are_not_believed() {
 }
 
 #[test]
-fn a_missing_name_may_be_there_a_moment_later() {
+fn missing_names_are_not_cached() {
     let mut world = World::new();
     let lookup = Request::Lookup { parent: ROOT, name: "f".into(), thread: 0 };
     assert_eq!(world.ask(lookup), Ok(Reply::Missing(Duration::ZERO)));
 }
 
 #[test]
-fn the_cluster_is_asked_once_for_what_may_be_believed() {
+fn attributes_are_cached_until_changed_or_expired() {
     let mut world = World::new();
     world.cluster.put(InodeId::ROOT, "f", InodeType::File);
     let node = world.lookup(ROOT, "f");
@@ -240,7 +240,7 @@ fn the_cluster_is_asked_once_for_what_may_be_believed() {
 }
 
 #[test]
-fn the_cluster_is_not_asked_for_what_it_has_just_made() {
+fn stat_of_a_new_inode_needs_no_request() {
     let mut world = World::new();
     let disk = New::SpecialFile(SpecialFile::BlockDevice, Device(0x0801));
     for (name, what) in [("d", New::Directory), ("link", New::Link("target".into())), ("disk", disk)] {
@@ -252,7 +252,7 @@ fn the_cluster_is_not_asked_for_what_it_has_just_made() {
 }
 
 #[test]
-fn the_cluster_is_not_asked_when_a_directory_has_changed_through_this_mount() {
+fn directory_stat_after_a_local_change_needs_no_request() {
     let mut world = World::new();
     let known = |world: &mut World| {
         let id = world.begin(Request::Attributes { node: ROOT });
@@ -287,7 +287,7 @@ fn the_cluster_is_not_asked_when_a_directory_has_changed_through_this_mount() {
 /// After ESTALE, the kernel looks the path up again, and finds a directory that another host has created in
 /// its place.
 #[test]
-fn something_new_in_a_directory_that_is_gone_is_tried_once_more() {
+fn create_in_a_removed_directory_returns_estale() {
     let mut world = World::new();
     let make = |what| Request::Make { parent: ROOT, name: "new".into(), what, by: creator(0o755) };
     for what in [New::Directory, New::File] {
@@ -299,7 +299,7 @@ fn something_new_in_a_directory_that_is_gone_is_tried_once_more() {
 }
 
 #[test]
-fn what_is_not_known_of_something_new_is_asked_for() {
+fn uncertain_attributes_of_a_new_inode_are_fetched() {
     let mut world = World::new();
     for (name, is_found_before) in [("without-times", false), ("changed", true)] {
         let what = New::Directory;
@@ -322,7 +322,7 @@ fn what_is_not_known_of_something_new_is_asked_for() {
 }
 
 #[test]
-fn a_thread_that_opens_many_files_asks_once_for_each() {
+fn thread_opening_many_files_makes_one_request_per_file() {
     let mut world = World::new();
     for name in ["a", "b", "c"] {
         world.cluster.put(InodeId::ROOT, name, InodeType::File);
@@ -363,7 +363,7 @@ fn a_thread_that_opens_many_files_asks_once_for_each() {
 }
 
 #[test]
-fn a_device_is_made_and_is_no_version_of_a_file() {
+fn device_and_file_under_one_name_get_separate_nodes() {
     let mut world = World::new();
     let special = SpecialFile::CharacterDevice;
     let device = Device(0x0103);
@@ -375,7 +375,7 @@ fn a_device_is_made_and_is_no_version_of_a_file() {
 }
 
 #[test]
-fn a_directory_gives_its_group_to_what_is_made_in_it() {
+fn new_entries_inherit_the_group_of_a_setgid_directory() {
     let mut world = World::new();
     let shared = world.make(ROOT, "shared", New::Directory, 0o2775).unwrap().shown;
     world.cluster.inodes.get_mut(&shared.attributes.inode).unwrap().attributes.gid = 7;
@@ -386,7 +386,7 @@ fn a_directory_gives_its_group_to_what_is_made_in_it() {
 }
 
 #[test]
-fn one_owner_may_be_shown_for_all() {
+fn uid_option_overrides_the_owner_of_all_files() {
     let mut world = World::with(|settings| settings.uid = Some(5));
     let made = world.make(ROOT, "f", New::File, 0o644).unwrap().shown;
     assert_eq!((made.attributes.uid, made.attributes.gid), (5, 100));
@@ -399,7 +399,7 @@ fn one_owner_may_be_shown_for_all() {
 }
 
 #[test]
-fn the_mount_of_one_user_stores_that_owner_and_shows_the_local_one() {
+fn single_user_mount_stores_cluster_owner_and_shows_local_owner() {
     let mut world = World::with(|settings| {
         settings.uid = Some(1000);
         settings.gid = Some(100);
@@ -416,7 +416,7 @@ fn the_mount_of_one_user_stores_that_owner_and_shows_the_local_one() {
 }
 
 #[test]
-fn rights_that_a_file_lends_are_taken_away() {
+fn setid_bits_are_cleared_on_files_only() {
     let mut world = World::new();
     let changes = Changes { removes_setid: true, ..Changes::default() };
     for (name, what, before, after) in [
@@ -434,7 +434,7 @@ fn rights_that_a_file_lends_are_taken_away() {
 }
 
 #[test]
-fn extended_attributes_come_with_the_others() {
+fn xattrs_are_cached_with_the_other_attributes() {
     let mut world = World::new();
     let node = world.make(ROOT, "f", New::File, 0o644).unwrap().shown.node;
     let set =
@@ -484,7 +484,7 @@ fn a_read_only_mount_changes_nothing() {
 }
 
 #[test]
-fn the_look_ups_of_a_former_process_do_not_count_against_a_new_node() {
+fn lookups_of_an_earlier_process_do_not_count_against_a_new_node() {
     let mut former = World::new();
     let mut world = World::new();
     former.cluster.put(InodeId::ROOT, "f", InodeType::File);

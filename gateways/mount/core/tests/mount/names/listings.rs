@@ -52,7 +52,7 @@ fn every_name_is_listed_once_with_its_number() {
 }
 
 #[test]
-fn a_pipe_is_listed_as_one() {
+fn fifo_is_listed_with_its_file_type() {
     let (mut world, handle) = world(0);
     let pipe = New::SpecialFile(SpecialFile::Fifo, Device::default());
     world.make(ROOT, "pipe", pipe, 0o600).unwrap();
@@ -90,7 +90,7 @@ fn a_directory_can_be_emptied_while_it_is_read() {
 }
 
 #[test]
-fn a_listing_that_begins_again_shows_what_is_there_now() {
+fn rewound_listing_shows_the_current_contents() {
     let (mut world, handle) = world(2);
     assert_eq!(all(&mut world, handle, true).len(), 4);
     world.make(ROOT, "new", New::Directory, 0o755).unwrap();

@@ -57,7 +57,7 @@ fn refuse_first_open(world: &mut World) {
 }
 
 #[test]
-fn a_file_that_lost_its_name_between_look_up_and_open_has_no_link() {
+fn nlink_is_zero_after_removal_between_lookup_and_open() {
     for how in [WRITES, Opening { write: false, ..WRITES }] {
         let mut world = World::new();
         refuse_first_open(&mut world);
@@ -70,7 +70,7 @@ fn a_file_that_lost_its_name_between_look_up_and_open_has_no_link() {
 }
 
 #[test]
-fn a_file_that_this_mount_removed_during_its_look_up_has_no_link() {
+fn nlink_is_zero_after_local_removal_during_lookup() {
     let mut world = World::new();
     refuse_first_open(&mut world);
     let deliver = look_up_slowly(&mut world, WRITES.thread);
@@ -81,7 +81,7 @@ fn a_file_that_this_mount_removed_during_its_look_up_has_no_link() {
 }
 
 #[test]
-fn a_file_whose_removal_a_look_up_has_overtaken_has_no_link() {
+fn nlink_is_zero_when_a_lookup_overtakes_the_removal() {
     let mut world = World::new();
     make(&mut world);
     let node = world.lookup(ROOT, "lock");
@@ -95,7 +95,7 @@ fn a_file_whose_removal_a_look_up_has_overtaken_has_no_link() {
 }
 
 #[test]
-fn a_late_answer_does_not_give_a_removed_file_its_name_back() {
+fn late_lookup_answer_does_not_restore_a_removed_name() {
     let mut world = World::new();
     make(&mut world);
     let node = world.lookup(ROOT, "lock");

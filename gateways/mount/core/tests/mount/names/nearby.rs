@@ -54,7 +54,7 @@ fn many_names_are_found_with_few_calls() {
 }
 
 #[test]
-fn a_page_answers_for_a_moment() {
+fn prefetched_page_expires_quickly() {
     let mut world = world(20);
     let calls = world.calls;
     world.now += BELIEVED / 10;
@@ -77,7 +77,7 @@ fn a_page_answers_for_a_moment() {
 }
 
 #[test]
-fn what_was_changed_since_is_asked_for() {
+fn names_changed_since_the_prefetch_are_looked_up_again() {
     let mut world = world(20);
     // Changes made through this mount.
     let removed = name(70);
@@ -108,7 +108,7 @@ fn what_was_changed_since_is_asked_for() {
 }
 
 #[test]
-fn a_page_on_its_way_is_not_used_after_an_open_has_found_something_newer() {
+fn in_flight_page_is_dropped_after_an_open_finds_a_newer_version() {
     let mut world = world(15);
     let node = world.lookup(ROOT, &name(50));
     let id = world.begin(Request::Lookup { parent: ROOT, name: name(20).into(), thread: 0 });
@@ -123,7 +123,7 @@ fn a_page_on_its_way_is_not_used_after_an_open_has_found_something_newer() {
 }
 
 #[test]
-fn names_that_are_about_to_be_made_are_asked_for_alone() {
+fn lookups_of_missing_names_do_not_trigger_prefetch() {
     let mut world = world(0);
     for n in 0..100 {
         let name = format!("new-{n}");
@@ -134,7 +134,7 @@ fn names_that_are_about_to_be_made_are_asked_for_alone() {
 }
 
 #[test]
-fn a_page_that_says_too_little_is_followed_by_a_look_up() {
+fn page_without_attributes_falls_back_to_a_lookup() {
     let mut world = world(16);
     // A subdirectory's attributes are on another shard.
     let directory = world.cluster.put(InodeId::ROOT, "directory", InodeType::Directory);

@@ -26,7 +26,7 @@ fn mode(world: &World, inode: InodeId) -> u32 {
 }
 
 #[test]
-fn each_rename_that_comes_second_looks_at_its_old_name_again() {
+fn rename_that_lost_a_race_looks_up_its_source_again() {
     let mut world = World::new();
     for (job, taken) in [("a", "a.taken"), ("b", "b.taken")] {
         known(&mut world, job);
@@ -42,7 +42,7 @@ fn each_rename_that_comes_second_looks_at_its_old_name_again() {
 }
 
 #[test]
-fn only_a_rename_is_refused_and_only_once() {
+fn only_rename_lookups_are_refused_and_only_once() {
     let mut world = World::new();
     for name in ["a", "b", "c", "d"] {
         known(&mut world, name);
@@ -62,7 +62,7 @@ fn only_a_rename_is_refused_and_only_once() {
 }
 
 #[test]
-fn the_rename_of_another_thread_does_not_get_a_rename_refused_twice() {
+fn concurrent_rename_does_not_cause_a_second_refusal() {
     let mut world = World::new();
     for name in ["a", "b", "c"] {
         known(&mut world, name);
@@ -79,7 +79,7 @@ fn the_rename_of_another_thread_does_not_get_a_rename_refused_twice() {
 }
 
 #[test]
-fn the_check_of_a_known_name_does_not_use_the_refusal_up() {
+fn revalidating_a_cached_name_does_not_consume_the_refusal() {
     let mut world = World::new();
     known(&mut world, "job");
     known(&mut world, "current");
@@ -88,7 +88,7 @@ fn the_check_of_a_known_name_does_not_use_the_refusal_up() {
 }
 
 #[test]
-fn the_newest_version_gets_a_change_of_attributes() {
+fn attribute_change_applies_to_the_newest_version() {
     let mut world = World::new();
     let (first, node) = known(&mut world, "f");
     let second = world.cluster.put(InodeId::ROOT, "f", InodeType::File);
@@ -118,7 +118,7 @@ fn a_file_that_has_lost_its_name_is_changed_only_through_a_descriptor() {
 }
 
 #[test]
-fn the_kernel_checks_the_rights_again_if_the_newest_version_has_another_owner() {
+fn chmod_returns_estale_if_the_newest_version_has_another_owner() {
     let mut world = World::new();
     let (_, node) = known(&mut world, "f");
     let newest = world.cluster.put(InodeId::ROOT, "f", InodeType::File);

@@ -7,7 +7,7 @@ use eggs_proto::{InodeId, InodeType};
 use super::world::World;
 
 #[test]
-fn a_missing_name_is_checked_once_its_directory_is_not_trusted() {
+fn missing_name_triggers_a_path_check_once_trust_expires() {
     let mut world = World::new();
     world.cluster.put(InodeId::ROOT, "site", InodeType::Directory);
     let site = world.lookup(NodeId::ROOT, "site");
@@ -26,7 +26,7 @@ fn a_missing_name_is_checked_once_its_directory_is_not_trusted() {
 }
 
 #[test]
-fn an_answer_is_trusted_by_the_time_at_which_it_arrives() {
+fn directory_trust_is_checked_when_the_answer_arrives() {
     let mut world = World::new();
     world.cluster.put(InodeId::ROOT, "site", InodeType::Directory);
     let parent = world.lookup(NodeId::ROOT, "site");

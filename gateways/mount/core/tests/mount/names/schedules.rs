@@ -147,7 +147,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
 
     #[test]
-    fn nothing_is_left_and_names_lead_where_they_should(actions in prop::collection::vec(action(), 1..120)) {
+    fn random_schedules_resolve_names_correctly_and_leak_no_nodes(actions in prop::collection::vec(action(), 1..120)) {
         let mut world = World::new();
         for action in actions {
             act(&mut world, action);

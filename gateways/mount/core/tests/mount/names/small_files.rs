@@ -64,7 +64,7 @@ fn files_are_fetched_in_the_order_of_names_or_of_numbers() {
 }
 
 #[test]
-fn nothing_is_fetched_for_another_order_or_for_long_files() {
+fn random_order_and_large_files_are_not_prefetched() {
     let mut world = World::new();
     let files = listed(&mut world, "small", 1000);
     let shuffled = (0..FILES).map(|n| files[n * 29 % FILES]).collect::<Vec<_>>();

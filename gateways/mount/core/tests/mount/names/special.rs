@@ -34,7 +34,7 @@ fn every_instant_is_reached_by_name() {
 }
 
 #[test]
-fn what_was_deleted_is_another_tree() {
+fn deleted_entries_are_a_separate_view() {
     let mut world = World::new();
     let eggs = world.lookup(ROOT, ".eggs");
     let dead = world.lookup(eggs, "dead");
@@ -44,7 +44,7 @@ fn what_was_deleted_is_another_tree() {
 }
 
 #[test]
-fn they_are_never_listed_and_cannot_be_changed() {
+fn virtual_directories_are_unlisted_and_read_only() {
     let mut world = World::new();
     let eggs = world.lookup(ROOT, ".eggs");
     let at = world.lookup(eggs, "at");
@@ -73,7 +73,7 @@ fn a_thread_keeps_its_instant_while_it_reads_there() {
 }
 
 #[test]
-fn a_mount_of_the_past_is_one_view() {
+fn historical_mount_shows_one_fixed_read_only_view() {
     let mut world = World::with(|settings| settings.view = View::At(Time(7)));
     world.cluster.put(InodeId::ROOT, "f", InodeType::File);
     let node = world.lookup(ROOT, "f");

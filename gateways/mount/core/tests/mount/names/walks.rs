@@ -29,7 +29,7 @@ fn walk(world: &mut World, count: usize) -> Vec<NodeId> {
 }
 
 #[test]
-fn a_walk_asks_once_for_many_directories() {
+fn tree_walk_lists_many_directories_per_request() {
     let mut world = World::new();
     walk(&mut world, 100);
     assert_eq!(world.calls, 7);
@@ -42,7 +42,7 @@ fn a_walk_asks_once_for_many_directories() {
 }
 
 #[test]
-fn what_was_listed_ahead_is_not_used_when_programs_may_know_better() {
+fn prefetched_listing_is_dropped_when_it_may_be_stale() {
     let names_after = |event: fn(&mut World, NodeId)| {
         let mut world = World::new();
         let next = walk(&mut world, 10)[10];

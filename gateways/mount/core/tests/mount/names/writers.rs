@@ -31,7 +31,7 @@ fn stat(world: &mut World, node: NodeId) -> (u64, u32) {
 }
 
 #[test]
-fn a_file_is_one_node_from_its_creation_on() {
+fn file_keeps_one_node_from_creation_through_publication() {
     let mut world = World::new();
     let (entry, opened) = world.create(ROOT, "f", WRITES).unwrap();
     let node = entry.shown.node;
@@ -83,7 +83,7 @@ fn a_closed_file_is_open_for_writing_until_it_is_published() {
 }
 
 #[test]
-fn of_two_that_create_a_file_one_is_told() {
+fn create_of_an_existing_file_returns_eexist_or_estale() {
     let mut world = World::new();
     world.cluster.put(InodeId::ROOT, "f", InodeType::File);
     assert_eq!(world.create(ROOT, "f", Opening { new: true, ..WRITES }).map(drop), Err(Errno::EXIST));
@@ -92,7 +92,7 @@ fn of_two_that_create_a_file_one_is_told() {
 }
 
 #[test]
-fn a_version_of_another_host_is_followed_by_the_next_open() {
+fn next_open_moves_to_a_remotely_published_version() {
     let mut world = World::new();
     world.cluster.put(InodeId::ROOT, "f", InodeType::File);
     let node = world.lookup(ROOT, "f");
@@ -117,7 +117,7 @@ fn a_version_of_another_host_is_followed_by_the_next_open() {
 }
 
 #[test]
-fn a_listing_from_before_a_save_does_not_bring_the_old_version_back() {
+fn stale_listing_does_not_restore_the_old_version() {
     let mut world = World::new();
     world.cluster.put(InodeId::ROOT, "f", InodeType::File);
     let node = world.lookup(ROOT, "f");
@@ -138,7 +138,7 @@ fn a_listing_from_before_a_save_does_not_bring_the_old_version_back() {
 }
 
 #[test]
-fn what_a_killed_program_left_has_no_name() {
+fn file_of_a_killed_creator_loses_its_name() {
     let mut world = World::new();
     let (entry, opened) = world.create(ROOT, "f", WRITES).unwrap();
     let node = entry.shown.node;
@@ -155,7 +155,7 @@ fn what_a_killed_program_left_has_no_name() {
 }
 
 #[test]
-fn attributes_are_set_of_the_version_that_is_there_in_the_end() {
+fn attribute_change_applies_to_a_version_published_meanwhile() {
     let mut world = World::new();
     let (entry, opened) = world.create(ROOT, "f", WRITES).unwrap();
     let node = entry.shown.node;
@@ -198,7 +198,7 @@ fn a_file_is_truncated_by_its_path() {
 }
 
 #[test]
-fn a_mount_that_ends_lets_go_of_everything() {
+fn unmount_releases_all_handles_and_nodes() {
     let mut world = World::new();
     let (entry, _) = world.create(ROOT, "f", WRITES).unwrap();
     world.open(entry.shown.node).unwrap();
@@ -210,7 +210,7 @@ fn a_mount_that_ends_lets_go_of_everything() {
 }
 
 #[test]
-fn a_new_name_is_believed_unless_a_lock_was_granted_meanwhile() {
+fn new_name_is_cached_unless_a_lock_was_granted_meanwhile() {
     for is_granted in [false, true] {
         let mut world = World::new();
         let id =
@@ -227,7 +227,7 @@ fn a_new_name_is_believed_unless_a_lock_was_granted_meanwhile() {
 }
 
 #[test]
-fn a_name_that_its_writer_has_lost_is_looked_up_before_an_open() {
+fn name_lost_by_its_writer_is_looked_up_again_before_open() {
     for how in [WRITES, Opening { write: false, ..WRITES }] {
         let mut world = World::new();
         let node = world.create(ROOT, "f", WRITES).unwrap().0.shown.node;

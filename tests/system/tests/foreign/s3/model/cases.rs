@@ -71,7 +71,7 @@ assert (file.compress_type, len(zip.read(file))) == (zipfile.ZIP_DEFLATED, 70 <<
 ];
 
 #[test]
-fn features_meet_as_the_manual_says() {
+fn features_interact_as_documented() {
     let links = reserve_port();
     let world = ModelCluster::start(&["--tier-interval=1s", &format!("--links-listen={links}")]);
     let round = ModelRound::begin(&world, 0);

@@ -176,7 +176,7 @@ fn verb_of(op: &Op) -> Option<Verb> {
 }
 
 #[test]
-fn the_verb_of_every_operation_is_drawn() {
+fn every_operation_has_a_verb_that_can_be_chosen() {
     for verb in OPERATIONS.iter().filter_map(verb_of) {
         assert!(VERBS.iter().any(|&(drawn, weight, _)| drawn == verb && weight > 0), "{verb:?}");
     }

@@ -45,9 +45,9 @@ impl HandleLocationStore {
         Ok(HandleLocationStore(sender))
     }
 
-    pub fn store(&self, sightings: Vec<FileObservation>) {
-        if !sightings.is_empty() {
-            let _ = self.0.try_send(HandleStoreJob::Store(sightings));
+    pub fn store(&self, observations: Vec<FileObservation>) {
+        if !observations.is_empty() {
+            let _ = self.0.try_send(HandleStoreJob::Store(observations));
         }
     }
 
@@ -66,11 +66,11 @@ fn work(file: &File, jobs: mpsc::Receiver<HandleStoreJob>) {
             HandleStoreJob::Find(node, answer) => {
                 let _ = answer.send(read(file, node).map(|all| all.into_iter().find(|one| one.node == node)));
             }
-            HandleStoreJob::Store(sightings) => {
+            HandleStoreJob::Store(observations) => {
                 // All mounts of a cluster share the file.
                 let stored = file
                     .lock()
-                    .and_then(|()| sightings.iter().try_for_each(|sighting| write(file, sighting)));
+                    .and_then(|()| observations.iter().try_for_each(|observation| write(file, observation)));
                 let _ = file.unlock();
                 if let (Err(error), false) = (&stored, is_failing) {
                     tracing::warn!(%error, "cannot store file handles, so NFS clients may get ESTALE");
@@ -142,8 +142,8 @@ mod tests {
         let all = nodes
             .map(|node| FileObservation { node: NodeId(node), identity: 7, name: name.clone() })
             .collect::<Vec<_>>();
-        for sighting in &all {
-            write(&file, sighting).unwrap();
+        for observation in &all {
+            write(&file, observation).unwrap();
         }
         assert_eq!(read(&file, first).unwrap(), all.into_iter().rev().take(58).collect::<Vec<_>>());
     }

@@ -1,9 +1,9 @@
 //! Computes the usable capacity of drives of unequal size.
 //!
-//! The drives are arranged in *lanes* (stripe columns), and a stripe puts one block in each lane. Small
-//! drives are concatenated within a lane. A drive that is larger than an even share forms a lane by itself,
-//! because it cannot hold two blocks of a stripe. A failure domain has one lane for each block that it may
-//! hold. Stripes get narrower as lanes fill up, so the longest lanes hold the parity and all other lanes hold
+//! The drives are arranged in *columns*, and a stripe puts one block in each column. Small
+//! drives are concatenated within a column. A drive that is larger than an even share forms a column by itself,
+//! because it cannot hold two blocks of a stripe. A failure domain has one column for each block that it may
+//! hold. Stripes get narrower as columns fill up, so the longest columns hold the parity and all other columns hold
 //! data.
 
 use std::collections::BTreeSet;
@@ -68,7 +68,7 @@ impl Hardware {
     }
 
     /// Computes the free space for an exact layout. Such a layout only needs one disk per block, and runs out
-    /// of space when its shortest lane is full.
+    /// of space when its shortest column is full.
     fn storable_as(&self, layout: pb::SpanLayout, size: u32) -> Storable {
         let disks = || usable(&self.disks, DiskPool::Class(layout.storage_class));
         let needed = layout.blocks();
@@ -96,14 +96,14 @@ impl Hardware {
         blocks: usize,
         per_domain: usize,
     ) -> RequiredPlacements {
-        let by_domain = self.lanes_by_domain(pool, per_domain.min(blocks), AVAILABLE);
+        let by_domain = self.columns_by_domain(pool, per_domain.min(blocks), AVAILABLE);
         let even = shortest(&fold(by_domain.concat(), blocks)).max(1);
         let mut required_placements = RequiredPlacements::default();
-        for (domain, lanes) in self.domains().zip(by_domain) {
-            let due = lanes.iter().filter(|&&lane| lane >= even).count();
+        for (domain, columns) in self.domains().zip(by_domain) {
+            let due = columns.iter().filter(|&&column| column >= even).count();
             if due > 0 {
                 required_placements.domains.push((domain[0].id, due));
-                let least = even.max(shortest(&lanes));
+                let least = even.max(shortest(&columns));
                 let large = drives(domain).filter(|drive| drive_space(drive, pool, AVAILABLE) >= least);
                 required_placements.drives.extend(large.map(|drive| drive[0].drive));
             }
@@ -122,11 +122,11 @@ impl Hardware {
     pub(super) fn data_bytes(&self, pool: DiskPool, protection: FaultTolerance, measure: Measure) -> u64 {
         let parity = protection.parity as usize;
         let blocks = self.data_max(pool, protection.parity) as usize + parity;
-        let lanes = self.lanes_by_domain(pool, protection.per_domain().min(blocks), measure).concat();
-        fold(lanes, blocks).into_iter().skip(parity).fold(0, u64::saturating_add)
+        let columns = self.columns_by_domain(pool, protection.per_domain().min(blocks), measure).concat();
+        fold(columns, blocks).into_iter().skip(parity).fold(0, u64::saturating_add)
     }
 
-    fn lanes_by_domain(&self, pool: DiskPool, count: usize, measure: Measure) -> Vec<Vec<u64>> {
+    fn columns_by_domain(&self, pool: DiskPool, count: usize, measure: Measure) -> Vec<Vec<u64>> {
         let rooms = |domain| drives(domain).map(|drive| drive_space(drive, pool, measure)).collect();
         self.domains().map(|domain| fold(rooms(domain), count)).collect()
     }
@@ -140,19 +140,19 @@ pub(super) fn drive_space(drive: &[DiskModel], pool: DiskPool, measure: Measure)
     usable(drive, pool).map(measure).fold(0, u64::saturating_add)
 }
 
-/// Distributes the given capacities over `count` lanes as evenly as possible. Returns the lane sizes, longest
+/// Distributes the given capacities over `count` columns as evenly as possible. Returns the column sizes, longest
 /// first.
 fn fold(mut rooms: Vec<u64>, count: usize) -> Vec<u64> {
     rooms.sort_unstable_by(|a, b| b.cmp(a));
     let mut left = rooms.iter().copied().fold(0, u64::saturating_add);
     rooms.resize(count, 0);
-    for (index, lane) in rooms.iter_mut().enumerate() {
-        *lane = left.div_ceil((count - index) as u64).max(*lane);
-        left = left.saturating_sub(*lane);
+    for (index, column) in rooms.iter_mut().enumerate() {
+        *column = left.div_ceil((count - index) as u64).max(*column);
+        left = left.saturating_sub(*column);
     }
     rooms
 }
 
-fn shortest(lanes: &[u64]) -> u64 {
-    lanes.last().copied().unwrap_or(0)
+fn shortest(columns: &[u64]) -> u64 {
+    columns.last().copied().unwrap_or(0)
 }

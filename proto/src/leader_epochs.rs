@@ -2,7 +2,7 @@
 //! ([`pb::Reign`]), which an older image lacks.
 
 use crate::pb;
-use crate::tiers::REIGNS_MAX;
+use crate::tiers::LEADER_EPOCHS_MAX;
 
 /// Formats a leader epoch as buckets store it.
 pub fn text(reign: pb::Reign) -> String {
@@ -18,7 +18,7 @@ pub fn parse(text: &str) -> Option<pb::Reign> {
 /// for a long time may have an epoch that the cluster has forgotten.
 pub fn is_known(noted: pb::Reign, reigns: &[pb::Reign]) -> bool {
     let is_forgotten =
-        reigns.len() >= REIGNS_MAX && reigns.iter().all(|reign| noted.noted_at < reign.began_at);
+        reigns.len() >= LEADER_EPOCHS_MAX && reigns.iter().all(|reign| noted.noted_at < reign.began_at);
     is_forgotten
         || reigns.iter().any(|reign| reign.began_at == noted.began_at && reign.noted_at >= noted.noted_at)
 }

@@ -17,7 +17,7 @@ use crate::{copies, stores};
 const SECRET_BYTES_MAX: u64 = 4096;
 
 /// Repairs the data directory. Changes nothing unless it contains a cluster with a majority of its stores.
-pub(crate) fn mend(data: &Path) -> Result<(), StartError> {
+pub(crate) fn repair(data: &Path) -> Result<(), StartError> {
     let Some(manifest) = copies::manifest(data) else { return Ok(()) };
     let layout = ClusterLayout::remembered(data, &manifest);
     if stores::lost(&layout).is_some() {

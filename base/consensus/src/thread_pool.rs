@@ -18,7 +18,7 @@ thread_local! {
     /// because a thread must read only one [log](crate::log_files). `None` if the host has only one core, or
     /// the threads cannot be spawned.
     static POOL: Option<ThreadPool> = {
-        let builder = ThreadPoolBuilder::new().num_threads(threads()).thread_name(|_| "meta-crew".to_owned());
+        let builder = ThreadPoolBuilder::new().num_threads(threads()).thread_name(|_| "meta-pool".to_owned());
         (threads() > 1).then(|| builder.build().ok()).flatten()
     };
 }
