@@ -56,7 +56,7 @@ impl LoadedBackup {
         }
         let contents = restored::contents(&registry)?;
         if manifest.cluster_id[..] != contents.cluster.0[..] {
-            return Err(Error::damaged("its registry is that of another cluster"));
+            return Err(Error::damaged("its registry belongs to another cluster"));
         }
         Ok(LoadedBackup { manifest, registry, contents })
     }

@@ -33,7 +33,7 @@ pub enum Error {
     Unread(String),
     #[error("{0}")]
     NewerFormat(String),
-    #[error("the backup is of level {0}, and this program knows levels up to {LEVEL}: use a newer one")]
+    #[error("the backup has level {0}, but this program supports levels up to {LEVEL}: use a newer version")]
     NewerLevel(u32),
     #[error("{}: {} are needed there, and {} are free", path.display(), size(*needed), size(*free))]
     NoRoom { path: PathBuf, needed: u64, free: u64 },
@@ -42,7 +42,7 @@ pub enum Error {
     #[error("{name}: {error}")]
     Given { name: String, error: OfflineError },
     #[error(
-        "{0}: it is in use: stop the services that have it, and any other restore. To try a restore beside them, add --read-only"
+        "{0}: it is in use: stop the services that use it, and any other restore. To try a restore while they run, add --read-only"
     )]
     DiskInUse(String),
     #[error(
@@ -53,20 +53,20 @@ pub enum Error {
     #[error("no disk or bucket of a cluster was given: {0}")]
     NothingGiven(String),
     #[error(
-        "one host takes at most {DISKS_MAX} disks: give the others to further hosts, with `eggsctl host join`"
+        "one host supports at most {DISKS_MAX} disks: add the others to further hosts, with `eggsctl host join`"
     )]
     TooManyDisks,
     #[error("{one} and {other} are copies of one disk: give only the newer one")]
     Copies { one: String, other: String },
-    #[error("{one} and {other} belong to different clusters: give only those of one")]
+    #[error("{one} and {other} belong to different clusters: give only the disks of one cluster")]
     TwoClusters { one: String, other: String },
     #[error(
-        "no backup was found: three disks of a cluster have one, so give all that are left. A bucket has one only after `eggsctl backup add`"
+        "no backup was found: a cluster keeps backups on three of its disks, so give all remaining disks. A bucket has one only after `eggsctl backup add`"
     )]
     NoBackup,
-    #[error("this cluster was restored {RESTORES_MAX} times, and its ids have no room for more")]
+    #[error("this cluster was restored {RESTORES_MAX} times, which is the maximum that its ids allow")]
     TooManyRestores,
-    #[error("no backup is that old: the oldest is of {}", utc_minute(*.0))]
+    #[error("no backup is that old: the oldest is from {}", utc_minute(*.0))]
     NoneThatOld(Time),
     #[error("no backup can be used: {0}")]
     AllDamaged(String),
@@ -77,29 +77,25 @@ pub enum Error {
     #[error("{}: a read-only restore needs an empty or new --data directory, outside the disks", .0.display())]
     NotEmpty(PathBuf),
     #[error(
-        "{disk} belongs to a later restore, which has a newer backup, of {}: that cluster may have erased what an older one names. \
-         To use an older one all the same, move the newer manifests out of the folders `backup`",
+        "{disk} belongs to a later restore, which has a newer backup, from {}: that cluster may have erased data that an older backup refers to. To use an older one anyway, move the newer manifests out of the folders `backup`",
         utc_minute(*cut)
     )]
     LaterRestore { disk: String, cut: Time },
     #[error(
-        "the cluster still answers at {address}, and a restore would take its disks away. If its metadata is lost, also only that of its \
-         shards, stop its services on all hosts first"
+        "the cluster still answers at {address}, and a restore would take its disks away. If its metadata is lost, even if only the shards' metadata, stop its services on all hosts first"
     )]
     Answers { address: String },
     #[error(
-        "a closed cluster answers at {address}, where the old one had a host. Stop it, or check that --secret-file names the old secret, \
-         which tells whether it is the same"
+        "a closed cluster answers at {address}, where the old one had a host. Stop it, or check that --secret-file names the old secret, which is needed to tell whether it is the same cluster"
     )]
     MayAnswer { address: String },
 
-    #[error("{}: another restore runs there", .0.display())]
+    #[error("{}: another restore is running there", .0.display())]
     OtherRestore(PathBuf),
-    #[error("{}: it is in use: stop the services that have it", .0.display())]
+    #[error("{}: it is in use: stop the services that use it", .0.display())]
     InUse(PathBuf),
     #[error(
-        "{}: it has metadata that looks complete, and may be newer than any backup. Start the cluster, or see `eggsctl recover` if other \
-         hosts are lost. To restore all the same, as when a store is damaged, move the folder `shard` elsewhere",
+        "{}: it has metadata that looks complete, and may be newer than any backup. Start the cluster, or see `eggsctl recover` if other hosts are lost. To restore anyway, for example if a store is damaged, move the folder `shard` elsewhere",
         .0.display()
     )]
     HasStores(PathBuf),
@@ -108,7 +104,7 @@ pub enum Error {
     #[error("{}: it belongs to another user: run this with `sudo -u '#{owner}'`, or change its owner", path.display())]
     OtherUser { path: PathBuf, owner: u32 },
     #[error(
-        "{}: this disk is where the restored cluster makes a new one: give it, too, or move it elsewhere",
+        "{}: this disk is at the path where the restored cluster creates a new one: include it in the restore, or move it elsewhere",
         .0.display()
     )]
     DiskInTheWay(PathBuf),
@@ -127,7 +123,7 @@ pub enum Error {
         "the backups were not held for the whole drill, perhaps because another drill has ended: run it again"
     )]
     HoldEnded,
-    #[error("the copy of the metadata does not run: {0}")]
+    #[error("the copy of the metadata fails to run: {0}")]
     Copy(#[source] Box<StartError>),
     #[error("interrupted")]
     Stopped,

@@ -241,7 +241,7 @@ impl Replays<'_> {
         }
         let added = store.files.add(group, &replayed.state)?;
         if added.hash != replayed.hash {
-            return Err(Error::damaged(format_args!("the rows of {group} do not have their hash")));
+            return Err(Error::damaged(format_args!("the rows of {group} do not match their hash")));
         }
         self.row_bytes.fetch_add(added.bytes, Relaxed);
         Ok(())

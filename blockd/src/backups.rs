@@ -40,11 +40,11 @@ impl ValidatedBackupRequest {
     fn parse(op: Option<Op>) -> Result<ValidatedBackupRequest, Refusal> {
         let malformed = |what: &str| Refusal::new(BlockError::Malformed, what);
         let name =
-            |text: &str| BackupFileName::parse(text).ok_or_else(|| malformed("backups have no such name"));
+            |text: &str| BackupFileName::parse(text).ok_or_else(|| malformed("invalid backup file name"));
         match op.ok_or_else(|| malformed("no operation"))? {
             Op::Put(file) if file.data.len() > FILE_BYTES_MAX => Err(malformed("the file is too long")),
             Op::Put(file) if crc32fast::hash(&file.data) != file.crc => {
-                Err(Refusal::new(BlockError::WrongCrc, "a file of a backup"))
+                Err(Refusal::new(BlockError::WrongCrc, "a backup file"))
             }
             Op::Put(file) => Ok(ValidatedBackupRequest::Put(name(&file.name)?, file.data)),
             Op::Get(text) => Ok(ValidatedBackupRequest::Get(name(&text)?)),

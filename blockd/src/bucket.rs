@@ -246,7 +246,7 @@ impl BucketBlockService {
         };
         tokio::select! {
             sent = self.read(request.block, request.offset, request.length, send) => sent,
-            () = pieces.closed() => Err(self.refusal(BlockError::Busy, "the reader has gone")),
+            () = pieces.closed() => Err(self.refusal(BlockError::Busy, "the reader has disconnected")),
         }
     }
 
@@ -305,7 +305,7 @@ impl BucketBlockService {
             }
         }
         if sent != length as usize {
-            return Err(self.refusal(BlockError::Busy, "its answer has ended early"));
+            return Err(self.refusal(BlockError::Busy, "its response ended early"));
         }
         telemetry::read(&self.meter.cloud_read_bytes, service, 1, length.into());
         Ok(hasher.finalize())

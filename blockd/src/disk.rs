@@ -463,7 +463,7 @@ impl Disk {
             Err(CheckError::Lost(why)) => self.lose(&why),
             Err(CheckError::Blind(error)) => {
                 if !std::mem::replace(&mut self.state.lock().out_of_resources, true) {
-                    tracing::warn!(path = %self.path().display(), %error, "disk cannot be looked at for now");
+                    tracing::warn!(path = %self.path().display(), %error, "disk cannot be checked for now");
                 }
             }
             Ok(()) => {
@@ -485,7 +485,7 @@ impl Disk {
         match self.open_existing() {
             Ok(store) => {
                 self.serve(&store);
-                tracing::info!(path = %self.path().display(), "disk is there");
+                tracing::info!(path = %self.path().display(), "disk is available");
             }
             Err(error) => {
                 let why = self.why(&error.problem);
@@ -565,7 +565,7 @@ impl Disk {
         if state.checking_since.is_some_and(|since| since.elapsed() > CHECK_MAX) {
             return Some("it does not answer");
         }
-        (store.underway() > self.underway_max()).then_some("it does not come to the end of a write")
+        (store.underway() > self.underway_max()).then_some("a write to it is stalled")
     }
 
     fn underway_max(&self) -> Duration {

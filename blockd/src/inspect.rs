@@ -39,7 +39,7 @@ pub struct InspectedBlock {
 pub fn identity(path: &Path) -> io::Result<Identity> {
     let file = match std::fs::File::open(path.join(IDENTITY_FILE)) {
         Err(error) if error.kind() == ErrorKind::NotFound && path.is_dir() => {
-            let text = format!("not a disk of EggsFS: no file '{IDENTITY_FILE}'");
+            let text = format!("not an EggsFS disk: no file '{IDENTITY_FILE}'");
             return Err(io::Error::new(ErrorKind::InvalidData, text));
         }
         file => file?,

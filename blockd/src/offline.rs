@@ -22,7 +22,7 @@ use crate::store::OpenProblem;
 #[non_exhaustive]
 pub enum OfflineError {
     /// The directory is missing, or has no identity.
-    #[error("it is not a disk of EggsFS")]
+    #[error("it is not an EggsFS disk")]
     NotADisk,
     #[error("{}", OpenProblem::InUse)]
     InUse,

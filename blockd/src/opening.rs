@@ -132,7 +132,7 @@ pub(crate) fn open_all(
                 refusal = refusal.or(error.filter(|error| !disk.is_waited_for(&error.problem)));
             }
             None => {
-                tracing::warn!(path = %disk.path().display(), "disk takes long to open: it is served later than the others");
+                tracing::warn!(path = %disk.path().display(), "disk is slow to open: it will be served later than the others");
             }
         }
     }

@@ -232,7 +232,7 @@ impl Service {
             Ok(map) => Arc::new(map),
             // The next heartbeat will report the problem.
             Err(error) => {
-                return tracing::debug!(%error, "what was in the place of missing disks is not known yet");
+                return tracing::debug!(%error, "cannot yet look up which disks were at the paths of the missing disks");
             }
         };
         let asker = before.map_or_else(

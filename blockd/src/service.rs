@@ -506,7 +506,7 @@ async fn maintain(disk: Arc<Disk>, closing: CancellationToken) {
             let Ok(store) = disk.store() else { return true };
             let result = store.maintain(&|| stop.is_cancelled());
             if let Err(error) = &result {
-                tracing::warn!(path = %store.path().display(), %error, "the disk was not tidied up");
+                tracing::warn!(path = %store.path().display(), %error, "disk maintenance failed");
             }
             result.is_ok()
         });

@@ -25,11 +25,11 @@ where
     S: Stream<Item = Result<pb::WriteBlockRequest, E>> + Unpin,
 {
     match timeout(wait(deadline), messages.next()).await {
-        Err(_) => Err(Refusal::new(BlockError::Malformed, "the writer was silent for too long")),
+        Err(_) => Err(Refusal::new(BlockError::Malformed, "the writer was idle for too long")),
         Ok(None) => Ok(None),
-        Ok(Some(Err(_))) => Err(Refusal::new(BlockError::Malformed, "the writer broke off")),
+        Ok(Some(Err(_))) => Err(Refusal::new(BlockError::Malformed, "the writer aborted the transfer")),
         Ok(Some(Ok(pb::WriteBlockRequest { part: None }))) => {
-            Err(Refusal::new(BlockError::Malformed, "a message of a write says nothing"))
+            Err(Refusal::new(BlockError::Malformed, "a write message is empty"))
         }
         Ok(Some(Ok(pb::WriteBlockRequest { part }))) => Ok(part),
     }
@@ -55,14 +55,16 @@ where
         };
         let piece = match part {
             Some(Part::Data(piece)) => piece,
-            Some(Part::Start(_)) => return Err(Refusal::new(BlockError::Malformed, "a write has one start")),
+            Some(Part::Start(_)) => {
+                return Err(Refusal::new(BlockError::Malformed, "a write must have only one start message"));
+            }
             None => return Ok(()),
         };
         missing = missing.saturating_sub(piece.len() as u64);
         match timeout(wait(deadline), pieces.send(piece)).await {
             Ok(Ok(())) => {}
             Ok(Err(_)) => return Ok(()),
-            Err(_) => return Err(Refusal::new(BlockError::Busy, "the disk does not keep up")),
+            Err(_) => return Err(Refusal::new(BlockError::Busy, "the disk cannot keep up")),
         }
     }
     Ok(())

@@ -136,7 +136,7 @@ pub fn mount(
         match ask(&name, &order, START, stop).at(&mountpoint)? {
             Some((Response::Joined(joined), wire)) => {
                 let mounted = mountpoints::at(&mountpoint)?
-                    .ok_or_else(|| Error::at(&mountpoint, "it was unmounted at once"))?;
+                    .ok_or_else(|| Error::at(&mountpoint, "it was unmounted immediately"))?;
                 return Ok(Connection { joined, mounted, wire });
             }
             Some((other, _)) => return Err(refusal(other)),
@@ -245,7 +245,7 @@ pub fn check_mounted(path: &Path) -> Result<()> {
 }
 
 fn mount_over(path: &Path) -> Result<Mounted> {
-    mountpoints::over(&full(path).at(path)?)?.ok_or_else(|| Error::at(path, "it is in no chaos mount"))
+    mountpoints::over(&full(path).at(path)?)?.ok_or_else(|| Error::at(path, "it is not in a chaos mount"))
 }
 
 fn ask_mount(path: &Path, order: impl FnOnce(PathBuf) -> ControlCommand) -> Result<Response> {

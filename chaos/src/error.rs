@@ -21,7 +21,7 @@ impl Error {
     }
 
     pub(crate) fn ended() -> Error {
-        Error("the server has ended".to_owned())
+        Error("the server has exited".to_owned())
     }
 
     pub(crate) fn interrupted() -> Error {

@@ -66,7 +66,7 @@ impl MountLog {
         } else if let Some(terminal) = &self.terminal {
             let line = match self.lost {
                 0 => text.to_owned(),
-                lost => format!("({lost} lines are left out: they came too fast)\n{text}"),
+                lost => format!("({lost} lines were dropped: they arrived too fast)\n{text}"),
             };
             self.lost = if terminal.try_send(line).is_ok() { 0 } else { self.lost + 1 };
         }
@@ -104,7 +104,7 @@ impl RequestJournal {
             Some((present, _)) if present == path => Ok(None),
             Some((present, _)) => Err(Error::at(
                 path,
-                format!("a backing has one trace, and this one has {}", present.display()),
+                format!("a backing can have only one trace, and this one already has {}", present.display()),
             )),
             None => Ok(Some((path.to_owned(), open(path, File::options().write(true))?))),
         }

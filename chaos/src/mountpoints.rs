@@ -48,7 +48,7 @@ pub(crate) fn outside_mounts(typed: &Path, mountpoint: Option<&Path>) -> Result<
         return Err(Error::at(typed, "it has `..` after a directory that does not exist"));
     }
     if missing.iter().next().is_some_and(|name| existing.join(name).is_symlink()) {
-        return Err(Error::at(typed, "it has a link that leads nowhere"));
+        return Err(Error::at(typed, "it contains a dangling symbolic link"));
     }
     let path: PathBuf = existing.join(missing).components().collect();
     let is_inside =

@@ -51,7 +51,7 @@ impl Recording {
                 // The replayed command repeats these itself.
                 Line::Set { .. } | Line::Settle => {}
                 Line::Request(record) if record.time_us > TIME_US_MAX => {
-                    return Err(wrong(&"its time is too late"));
+                    return Err(wrong(&"its timestamp is out of range"));
                 }
                 Line::Request(record) => {
                     for reason in &record.reasons {

@@ -193,8 +193,8 @@ impl ChaosServer {
         let caller = RequestOrigin { mount, client, pid: 0, allow_other: options.allow_other };
         let kernel = ChaosFuse { engine: Arc::clone(&self.engine), caller };
         let session = kernel.mount(&self.name, mountpoint).at(mountpoint)?;
-        let mounted =
-            mountpoints::at(mountpoint)?.ok_or_else(|| Error::at(mountpoint, "it was unmounted at once"))?;
+        let mounted = mountpoints::at(mountpoint)?
+            .ok_or_else(|| Error::at(mountpoint, "it was unmounted immediately"))?;
         // The client joins only now, so that a mount that fails changes nothing for the others.
         let mut engine = self.engine.lock()?;
         join(&mut engine, &name, knobs, trace);
@@ -263,7 +263,9 @@ impl ChaosServer {
         let order = match wire.receive(TIMEOUT, &|| false) {
             Ok(Some(order)) => order,
             Ok(None) => return Ok(()),
-            Err(error) => return wire.send(&refused(Error::at("the server is of another version", error))),
+            Err(error) => {
+                return wire.send(&refused(Error::at("the server runs a different version", error)));
+            }
         };
         if !wire.shares_mounts() {
             return wire.send(&Response::Refused("the server is in another mount namespace".to_owned()));

@@ -250,7 +250,7 @@ impl RunsDirectory {
         if let Some(from) = from.filter(|from| above.starts_with(from)) {
             return Err(Error::at(
                 from,
-                "the runs are in it, so it cannot be copied for them; name another --work-dir",
+                "it contains the work directory, so it cannot be copied for the runs; choose another --work-dir",
             ));
         }
         fs::create_dir_all(&above).at(&above)?;

@@ -34,7 +34,7 @@ pub struct NewLock<'a> {
 
 /// A lock or key that this process holds. The guard renews it in the background, and releases it on drop.
 #[derive(Debug)]
-#[must_use = "it is given back when it is dropped"]
+#[must_use = "dropping the guard releases the lock or key"]
 pub struct Guard {
     lease: Lease,
     number: u64,

@@ -139,11 +139,15 @@ impl Metrics {
             ("hedges_total", "Late fetches for which other blocks were fetched.", one(self.hedges)),
             ("reconstructions_total", "Reads that computed data from parity.", one(self.reconstructions)),
             ("cache_hits_total", "Reads that the host's cache has answered.", one(cache.hits)),
-            ("cache_hit_bytes_total", "Bytes of those reads.", one(cache.hit_bytes)),
+            ("cache_hit_bytes_total", "Bytes read from the host's cache.", one(cache.hit_bytes)),
             ("cache_misses_total", "Reads that were fetched for the cache.", one(cache.misses)),
             ("cache_late_total", "Reads for which the cache was too slow.", one(cache.late)),
             ("cache_written_bytes_total", "Bytes written to the cache.", one(cache.written_bytes)),
-            ("cache_dropped_bytes_total", "Bytes for which its disk had no time.", one(cache.dropped_bytes)),
+            (
+                "cache_dropped_bytes_total",
+                "Bytes not cached because the cache's disk did not keep up.",
+                one(cache.dropped_bytes),
+            ),
             ("cache_evicted_bytes_total", "Bytes pruned from the cache.", one(cache.evicted_bytes)),
             ("cache_errors_total", "Failures of the cache's disk.", one(cache.errors)),
             ("peer_hits_total", "Pieces that peers had.", one(cache.peer_hits)),
@@ -159,7 +163,12 @@ impl Metrics {
             family(name, "counter", help, samples);
         }
         family("cache_used_bytes", "gauge", "Bytes in the host's cache.", one(cache.used_bytes));
-        family("cache_capacity_bytes", "gauge", "Bytes that it may have.", one(cache.capacity_bytes));
+        family(
+            "cache_capacity_bytes",
+            "gauge",
+            "Capacity of the host's cache in bytes.",
+            one(cache.capacity_bytes),
+        );
         let histograms = self.requests.iter().flat_map(RequestMetrics::histogram).collect();
         family("request_seconds", "histogram", "Latency of requests, with retries.", histograms);
         text

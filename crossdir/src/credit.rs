@@ -106,6 +106,6 @@ impl QuotaAdmission<'_> {
                 return Ok(answer.full);
             }
         }
-        Err(busy("the registry counts a tree that has a quota"))
+        Err(busy("the registry is still counting the usage of a tree that has a quota"))
     }
 }

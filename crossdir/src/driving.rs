@@ -161,12 +161,12 @@ impl DriverTask {
         match role {
             // A new term has begun, and only the rows record what happened since the previous one.
             Role::Leader { term } => {
-                tracing::debug!(term, "this store leads the coordinator");
+                tracing::debug!(term, "this store is now the coordinator's leader");
                 self.restart_driver();
             }
             Role::Follower { .. } | Role::Removed => {
                 if self.driver.is_some() {
-                    tracing::debug!("this store leads the coordinator no more");
+                    tracing::debug!("this store is no longer the coordinator's leader");
                 }
                 self.drop_driver();
                 self.recover_at = None;

@@ -323,7 +323,7 @@ impl CrossdirHandler {
         match answered.await {
             Ok(answer) => Ok(answer),
             Err(_) if self.shell.consensus.leader(GROUP) == Some(self.shell.consensus.store()) => {
-                Err(CrossdirError::Busy.with("the coordinator takes up what is unfinished"))
+                Err(CrossdirError::Busy.with("the coordinator is resuming unfinished transactions"))
             }
             Err(_) => Err(self.shell.not_leader(GROUP).await),
         }

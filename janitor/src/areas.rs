@@ -38,7 +38,7 @@ async fn mark(context: &JanitorContext, due: &watch::Sender<Vec<pb::Area>>) {
         match round(context, &mut markings, due).await {
             Ok(true) => continue,
             Ok(false) => {}
-            Err(error) => tracing::debug!(%error, "the registry did not answer about areas"),
+            Err(error) => tracing::debug!(%error, "cannot get the areas from the registry"),
         }
         tokio::time::sleep(INTERVAL).await;
     }
@@ -74,7 +74,7 @@ async fn round(
                 // A name that is locked or delegated is released soon.
                 let is_brief = error.refusal() == Some(Refusal::Busy);
                 if !is_brief {
-                    tracing::warn!(area = key.0, %error, "cannot go on with the tree of an area; trying again");
+                    tracing::warn!(area = key.0, %error, "cannot continue marking the tree of an area; trying again");
                 }
                 tokio::time::sleep(if is_brief { INTERVAL / 10 } else { INTERVAL * 4 }).await;
             }
@@ -82,7 +82,7 @@ async fn round(
         }
         for (number, state) in done {
             context.client.finish_area(number, state).await?;
-            tracing::info!(area = number, ?state, "the tree of an area is done");
+            tracing::info!(area = number, ?state, "finished the tree of an area");
             markings.remove(&(number, state));
         }
     }

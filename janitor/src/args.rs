@@ -159,13 +159,14 @@ impl Settings {
 }
 
 fn duration(text: &str) -> Result<Duration, String> {
-    eggs_trees::times::parse_duration(text).map_err(|error| format!("{error}; as in 15min or 2h 30min"))
+    eggs_trees::times::parse_duration(text)
+        .map_err(|error| format!("{error}; use a duration such as 15min or 2h 30min"))
 }
 
 fn period(text: &str) -> Result<Duration, String> {
     let period = duration(text)?;
     if !period.is_zero() && period < PERIOD_MIN {
-        return Err(format!("{} s is the shortest", PERIOD_MIN.as_secs()));
+        return Err(format!("the minimum is {} s", PERIOD_MIN.as_secs()));
     }
     Ok(period)
 }

@@ -81,7 +81,7 @@ async fn keep_disks(context: &JanitorContext) {
             running.insert(id, handle);
         }
         for (id, handle) in running.extract_if(.., |id, _| !chosen.contains(id)) {
-            tracing::info!(disk = %id, "backups go to another disk");
+            tracing::info!(disk = %id, "moving backups to another disk");
             handle.abort();
             context.backups.forget(id);
         }
@@ -111,7 +111,7 @@ async fn scrub(context: &JanitorContext, id: BlockServiceId) {
         tokio::time::sleep(pause).await;
         pause = SCRUB_INTERVAL;
         if let Err(error) = scrub_newest(context, id).await {
-            tracing::warn!(place = %id, %error, "a backup has not passed its check");
+            tracing::warn!(place = %id, %error, "a backup failed its check");
             pause = FIRST_SCRUB;
             context.backups.hurry();
         }
@@ -154,7 +154,7 @@ async fn open(
 /// whether the map now shows this.
 async fn note_if_ahead(context: &JanitorContext, place: BlockServiceId, error: &BackupError) -> bool {
     let &BackupError::Ahead(cut) = error else { return false };
-    tracing::warn!(%place, %error, "a backup is kept for an admin");
+    tracing::warn!(%place, %error, "keeping a backup for an admin to review");
     let change = Some(Change::NoteNewer(pb::NewerBackup { block_service: place.0, cut: cut.0 }));
     let is_noted = context.registry.call(Op::ChangeBackups(pb::ChangeBackups { change })).await.is_ok();
     context.map.refresh();
@@ -182,7 +182,7 @@ async fn check_if_asked(
     let checked = async { scrub_newest(context, id).await.and(writer.check().await) };
     match Box::pin(checked).await {
         Err(BackupError::Damaged(why)) => {
-            tracing::warn!(place = %id, why, "a damaged backup is replaced");
+            tracing::warn!(place = %id, why, "replacing a damaged backup");
             writer.distrust_before(Time::MAX, context);
             Ok(())
         }

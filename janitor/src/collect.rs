@@ -38,7 +38,7 @@ const AT_REST: u32 = 12;
 /// Maximum number of directories per host that a round starts with.
 const DIRECTORIES: u32 = 512;
 const HOSTS_IN_FLIGHT: usize = 16;
-const WAITS: &str = "waits for a directory operation that does not finish (`eggsctl txn list`)";
+const WAITS: &str = "waiting for a directory operation that does not finish (`eggsctl txn list`)";
 
 pub(crate) async fn run(context: &JanitorContext) {
     let interval = context.collect_interval();
@@ -160,7 +160,7 @@ async fn round(context: &JanitorContext, share: Share, due: Vec<pb::ListDueReply
             return !hosts.contains(&false) && !round.is_stopped();
         }
         Ok(None) => context.board.say(Collect, 0, context.now(), WAITS),
-        Err(error) => tracing::debug!(%error, "nothing is collected yet"),
+        Err(error) => tracing::debug!(%error, "cannot start a collection round yet"),
     }
     false
 }
@@ -187,9 +187,7 @@ async fn due(context: &JanitorContext, share: Share) -> (Vec<pb::ListDueReply>, 
     let hosts = context.upkeep.hosts_of(|shard| share.owns(shard));
     let asked = stream::iter(hosts).map(|host| async move {
         let reply = context.upkeep.due_directories(host, op).await;
-        reply
-            .inspect_err(|error| tracing::debug!(%error, "a host did not say which directories are due"))
-            .ok()
+        reply.inspect_err(|error| tracing::debug!(%error, "cannot list the due directories of a host")).ok()
     });
     let replies: Vec<Option<pb::ListDueReply>> = asked.buffer_unordered(HOSTS_IN_FLIGHT).collect().await;
     let is_whole = replies.iter().all(Option::is_some);

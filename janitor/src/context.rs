@@ -324,7 +324,7 @@ impl JanitorContext {
     /// reply.
     pub async fn reports(&self) -> Vec<pb::BadBlock> {
         self.bad_blocks(pb::ListBadBlocks::default()).await.unwrap_or_else(|error| {
-            tracing::debug!(%error, "what was reported is not known");
+            tracing::debug!(%error, "cannot get the reported bad blocks");
             Vec::new()
         })
     }

@@ -82,7 +82,7 @@ async fn take_turn(context: &JanitorContext, disk: &pb::BlockServiceInfo, before
         check(context, BlockServiceId(disk.id), &mut scrub).await
     };
     if let Err(error) = worked {
-        tracing::debug!(path = disk.path, error, "the scrub of a disk waits");
+        tracing::debug!(path = disk.path, error, "cannot continue the scrub of a disk yet");
     }
     let op = Op::ScrubDisks(pb::ScrubDisks { block_services: vec![disk.id], progress: Some(scrub) });
     let is_stored = scrub != before && context.registry.call(op).await.is_ok();

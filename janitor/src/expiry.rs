@@ -45,7 +45,7 @@ pub(crate) async fn run(context: &JanitorContext) {
         }
         known.next_at = round.next_at;
         if round.deleted > 0 {
-            tracing::info!(names = round.deleted, "deleted what has expired");
+            tracing::info!(names = round.deleted, "deleted expired files");
         }
         let idle_for = if round.deleted == 0 { began.elapsed() } else { Duration::ZERO };
         pause = pace.pause_after(idle_for, context.settings.tier_interval);
@@ -228,7 +228,7 @@ impl ExpiryRound<'_> {
     fn failed(&mut self, error: &ClientError) {
         metrics::counter!("eggs_janitor_expiry_failures_total").increment(1);
         if !self.next_at.is_unset() {
-            tracing::warn!(%error, "some files that have expired are not deleted yet");
+            tracing::warn!(%error, "cannot delete some expired files yet");
         }
         self.again_at(Time::ZERO);
     }

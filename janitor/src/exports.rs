@@ -117,7 +117,7 @@ impl Observer for ExportObserver {
             tracing::info!(path, "an exported object lacks some attributes");
         }
         if let Event::Skipped(why) = event {
-            tracing::debug!(%why, "an export leaves an entry out");
+            tracing::debug!(%why, "an export skipped an entry");
         }
     }
 
@@ -277,7 +277,7 @@ async fn report_failure(context: &JanitorContext, export: pb::Export, why: &Expo
             path = export.path,
             bucket = export.bucket,
             problem,
-            "the export has failed, and is tried again"
+            "the export failed and will be retried"
         );
         let _ = context.upkeep.report_export(pb::Export { problem, outcome: outcome.into(), ..export }).await;
     }

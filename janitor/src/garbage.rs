@@ -291,7 +291,7 @@ async fn collect(
         let disks = match disks_of(context, &page.blocks).await {
             Ok(disks) => disks,
             Err(error) => {
-                tracing::debug!(%shard, %error, "garbage not collected yet: which disks there are is not known");
+                tracing::debug!(%shard, %error, "garbage not collected yet: cannot get the list of disks");
                 return Ok(());
             }
         };
@@ -327,7 +327,7 @@ async fn return_loans(
                 context.upkeep.forget_loans(listed_by, forget).await?;
             }
             Err(error) => {
-                tracing::debug!(%shard, %error, "loans not returned yet");
+                tracing::debug!(%shard, %error, "shared references not released yet");
                 round.lock().failed.insert(shard);
             }
         }

@@ -34,7 +34,7 @@ pub(crate) async fn run(context: &JanitorContext) {
         context.until_next_round(|map| context.is_chosen(map) && map.level >= LEVEL_TOTALS).await;
         let began = Instant::now();
         if let Err(error) = watch.round(context).await {
-            tracing::debug!(%error, "cannot look at the quotas");
+            tracing::debug!(%error, "cannot check the quotas");
         }
         pause = began.elapsed().saturating_mul(PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
     }
@@ -123,7 +123,7 @@ impl QuotaMonitor {
                 true
             }
             Err(error) => {
-                tracing::debug!(%error, directory = %top, "cannot hold history to its limit");
+                tracing::debug!(%error, directory = %top, "cannot enforce a history limit");
                 false
             }
         }

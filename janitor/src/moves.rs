@@ -69,7 +69,7 @@ impl KilledMoveMonitor {
                 if suspects.contains(&mover.directory)
                     && let Err(error) = Box::pin(remove_copy(context, &mover)).await
                 {
-                    tracing::warn!(%error, "the copy of a killed move is not removed");
+                    tracing::warn!(%error, "cannot remove the copy left by a killed move");
                 }
             }
         }

@@ -15,7 +15,11 @@ pub(crate) async fn run(context: &JanitorContext) {
             Ok((report, loans)) => {
                 let restored = loans.restored;
                 let findings = report.findings.len();
-                tracing::info!(restored, findings, "fsck has checked the loans of recovered shards");
+                tracing::info!(
+                    restored,
+                    findings,
+                    "fsck has checked the shared references of recovered shards"
+                );
             }
             Err(error) => {
                 tracing::warn!(%error, "purged files keep their space until `eggsctl fsck` succeeds");

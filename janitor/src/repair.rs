@@ -115,7 +115,7 @@ pub(crate) async fn run(context: &Arc<JanitorContext>) {
         empty.retain(|id, _| !services.contains(id));
         empty.extend(nothing_on.into_iter().map(|id| (id, Instant::now())));
         if let Err(error) = &found {
-            tracing::warn!(%error, "not everything that needs repair could be found");
+            tracing::warn!(%error, "the search for spans to repair was incomplete");
         }
         *context.found_empty.lock() = empty.keys().copied().collect();
         let progress = std::mem::take(&mut *round.progress.lock());
@@ -267,7 +267,7 @@ impl RepairRound {
         if findings != pb::ListBadBlocks::default()
             && let Err(error) = self.context.bad_blocks(findings).await
         {
-            tracing::debug!(%error, "reports of blocks that are right are not forgotten yet");
+            tracing::debug!(%error, "cannot clear the reports of intact blocks yet");
         }
         self.tell(services, &nothing_on, found.as_ref().err());
         (nothing_on, found)

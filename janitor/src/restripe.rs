@@ -117,7 +117,7 @@ impl PathDirectoryCache {
             });
         }
         self.since.get_or_insert_with(Instant::now);
-        self.found.last().ok_or_else(|| ClientError::Invalid("a way without a directory".to_owned()))
+        self.found.last().ok_or_else(|| ClientError::Invalid("the cursor's path has no directory".to_owned()))
     }
 }
 
@@ -150,13 +150,13 @@ async fn work(context: &JanitorContext, job: &pb::Job) {
             return;
         }
         if context.are_backups_overdue() {
-            return jobs::report_progress(context, job, &progress, "waits until backups work again");
+            return jobs::report_progress(context, job, &progress, "waiting until backups work again");
         }
         match page(context, &claims, &mut directories, &mut progress, &mut way, &mut pass, job).await {
             Ok(()) => {}
             Err(error) if gone(&error) => drop(way.pop()),
             Err(error) => {
-                tracing::debug!(%error, path = job.path, "restriping goes on later");
+                tracing::debug!(%error, path = job.path, "restriping continues later");
                 jobs::report_progress(context, job, &progress, &error.to_string());
                 return;
             }

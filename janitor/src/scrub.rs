@@ -116,11 +116,11 @@ fn tell(context: &JanitorContext, round: &Round, shards: u64, last: Option<Time>
         let oldest = if round.oldest.is_unset() {
             "there were no files at the last pass".to_owned()
         } else {
-            format!("every file was looked at within {}", ago(round.oldest))
+            format!("every file was checked within {}", ago(round.oldest))
         };
         task.state = match (shards, last) {
             (256, Some(_)) => format!("{} of {} files were due; {oldest}", round.files_checked, round.files),
-            (256, None) => "a round that was not whole".to_owned(),
+            (256, None) => "the last round was incomplete".to_owned(),
             _ => format!("shard {shards} of 256, {} files due so far", round.files_checked),
         };
         if round.blocks_bad > 0 {

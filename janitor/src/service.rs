@@ -43,7 +43,7 @@ pub enum Ended {
     Client(#[from] ClientError),
     #[error(transparent)]
     Registry(#[from] RegistryCallError),
-    #[error("no random numbers: {0}")]
+    #[error("cannot get random numbers: {0}")]
     Random(String),
 }
 
@@ -178,7 +178,7 @@ async fn connect(options: Options) -> Result<Client, ClientError> {
     loop {
         match ClientBuilder::from(options.clone()).connect().await {
             Err(ClientError::Unreachable { tried, .. }) => {
-                tracing::debug!(tried, "the cluster is not there yet");
+                tracing::debug!(tried, "the cluster is not reachable yet");
                 tokio::time::sleep(RETRY).await;
             }
             connected => return connected,

@@ -326,7 +326,7 @@ impl TieringRound<'_> {
         metrics::counter!("eggs_janitor_bucket_failures_total").increment(1);
         self.count(0, |counted| {
             if counted.waiting == 0 {
-                tracing::warn!(%error, "spans do not move to the bucket for now");
+                tracing::warn!(%error, "cannot move spans to the bucket for now");
             }
             (counted.waiting, counted.why) = (counted.waiting + 1, error.to_string());
         });

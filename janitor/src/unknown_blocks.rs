@@ -50,7 +50,7 @@ pub(crate) async fn sweep(
             return Ok(());
         }
         if !are_all {
-            return Err(format!("shard {shard} has garbage that a backup may name"));
+            return Err(format!("shard {shard} has garbage that a backup may reference"));
         }
     }
     erase(context, disk, &unknown).await

@@ -209,7 +209,7 @@ impl ShardHandler {
         let lease = op.lease;
         tokio::select! {
             answer = self.await_change(shard, op, reach) => answer,
-            () = self.credit.until_ending(lease) => Err(ShardError::Changed.with("a quota has no room for a queue")),
+            () = self.credit.until_ending(lease) => Err(ShardError::Changed.with("a quota has too little space left for queued writes")),
         }
     }
 
@@ -230,31 +230,32 @@ impl ShardHandler {
             // Only queue as a bulk write before the first credit fetch. The fetched credit could expire while
             // the write waits in the queue again.
             let is_bulk = write.ops.len() >= BULK_OPS && fetches == 0;
-            let until = match self
-                .attempt((shard, header), Arc::clone(writer), write.clone(), is_bulk)
-                .await?
-            {
-                WriteAttempt::Answered(reply) => return Ok(reply),
-                WriteAttempt::Waits(until) => until,
-                WriteAttempt::Lacks(lack) => {
-                    // Tolerate one failure: it may have been a fetch of reserve credit, which the write does
-                    // not need.
-                    if fetches >= FETCHES_MAX || (failures.len() > 1 && self.readers.now() >= give_up_at) {
-                        let why =
-                            failures.pop().unwrap_or_else(|| "credit for a quota comes too late".to_owned());
-                        return Err(ShardError::Busy.with(why));
+            let until =
+                match self.attempt((shard, header), Arc::clone(writer), write.clone(), is_bulk).await? {
+                    WriteAttempt::Answered(reply) => return Ok(reply),
+                    WriteAttempt::Waits(until) => until,
+                    WriteAttempt::Lacks(lack) => {
+                        // Tolerate one failure: it may have been a fetch of reserve credit, which the write does
+                        // not need.
+                        if fetches >= FETCHES_MAX || (failures.len() > 1 && self.readers.now() >= give_up_at)
+                        {
+                            let why = failures
+                                .pop()
+                                .unwrap_or_else(|| "quota credit did not arrive in time".to_owned());
+                            return Err(ShardError::Busy.with(why));
+                        }
+                        let (bill, registry) =
+                            writer.bill.as_ref().zip(self.registry.get()).ok_or(ShardError::Busy)?;
+                        failures.extend(Box::pin(self.credit.fetch(registry, lack, bill)).await.err());
+                        fetches += 1;
+                        continue;
                     }
-                    let (bill, registry) =
-                        writer.bill.as_ref().zip(self.registry.get()).ok_or(ShardError::Busy)?;
-                    failures.extend(Box::pin(self.credit.fetch(registry, lack, bill)).await.err());
-                    fetches += 1;
-                    continue;
-                }
-            };
+                };
             let now = self.readers.now();
             if now >= give_up_at {
-                return Err(ShardError::Busy
-                    .with(format_args!("shard {shard} waits for a mount that reads the directory")));
+                return Err(ShardError::Busy.with(format_args!(
+                    "shard {shard} is waiting for a mount that is reading the directory"
+                )));
             }
             let _ = tokio::time::timeout(until.min(give_up_at).saturating_sub(now), released).await;
         }

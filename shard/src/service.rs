@@ -217,7 +217,7 @@ impl Service {
             if totals.await.ok().flatten().is_some_and(|totals| totals.quotas > 0)
                 && let Err(why) = self.handler.credit.note_quotas(registry).await
             {
-                tracing::warn!(why, "the registry could not be told of quotas");
+                tracing::warn!(why, "the registry could not be notified of quotas");
             }
         }
     }

@@ -87,7 +87,7 @@ async fn greet(address: &str, channel: Channel) -> Greeting {
     match registry::greet(address, channel).await {
         Ok(hello) => match ClusterId::from_bytes(&hello.cluster_id) {
             Some(cluster) => Greeting::Cluster(cluster, (hello.store != 0).then_some(StoreId(hello.store))),
-            None => Greeting::Unknown("its cluster id is not one".to_owned()),
+            None => Greeting::Unknown("its cluster id is invalid".to_owned()),
         },
         Err(RegistryCallError::Refused { error, .. }) if error.registry_cause() == ErrorCause::NoCluster => {
             Greeting::NoCluster

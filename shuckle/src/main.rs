@@ -56,7 +56,7 @@ async fn serve(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
     let host = args.host.name().map_err(anyhow::Error::msg)?;
     // The port is opened first. If it is in use, nothing on disk is touched.
     let listener = server::bind(args.common.listen).await?;
-    let address = listener.local_addr().context("cannot tell the port")?;
+    let address = listener.local_addr().context("cannot determine the port")?;
     let advertised =
         args.common.advertised(address, &args.founding.peers).await.map_err(anyhow::Error::msg)?;
     args.founding.check(&args.data.data, &host, &advertised).map_err(anyhow::Error::msg)?;

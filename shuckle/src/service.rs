@@ -477,7 +477,7 @@ impl Service {
             tracing::warn!(
                 address,
                 peers,
-                "not one of --peers, as it advertises itself: it joins their cluster, and creates none"
+                "the advertised address is not in --peers: this shuckle joins their cluster, and does not create one"
             );
         }
         let mut complained: Option<tokio::time::Instant> = None;
@@ -489,7 +489,7 @@ impl Service {
             };
             if complained.is_none_or(|at| at.elapsed() >= COMPLAIN_EVERY) {
                 complained = Some(tokio::time::Instant::now());
-                tracing::warn!(%waits, "this one creates the cluster when all other peers say that they have none");
+                tracing::warn!(%waits, "this shuckle creates the cluster once all other peers report that they have none");
             }
             tokio::time::sleep(GREET_INTERVAL).await;
         }
@@ -505,7 +505,7 @@ impl Service {
             if let Err(error) = self.registry.plan().await
                 && self.registry.leads()
             {
-                tracing::warn!(error = error.message, "what is planned cannot be logged");
+                tracing::warn!(error = error.message, "the planned changes cannot be logged");
             }
         }
     }

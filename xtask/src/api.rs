@@ -75,7 +75,7 @@ fn keeps_promises(today: &ApiListing) -> Result<()> {
         let broken = broken(&promised, &today.text);
         if !broken.is_empty() {
             bail!(
-                "programs rely on these lines of {}, which hold no more:\n{}",
+                "programs rely on these lines of {}, which are no longer true:\n{}",
                 file.display(),
                 broken.join("\n")
             );
@@ -83,7 +83,7 @@ fn keeps_promises(today: &ApiListing) -> Result<()> {
     }
     ensure!(
         new_hidden.is_empty(),
-        "a release would promise these hidden items: show them, or move them to a module `internal`: {new_hidden:?}"
+        "these hidden items would become part of the released API: unhide them, or move them to a module `internal`: {new_hidden:?}"
     );
     Ok(())
 }

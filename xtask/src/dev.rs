@@ -21,7 +21,7 @@ pub struct Dev {
 impl Dev {
     pub fn run(&self) -> Result<()> {
         run(cargo(&["build", "--locked", "--package", "eggsctl"]))?;
-        let own = std::env::current_exe().context("where this program lies")?;
+        let own = std::env::current_exe().context("cannot find the path of this executable")?;
         let eggsctl = own.with_file_name("eggsctl");
         let scratch;
         let data = match &self.data {

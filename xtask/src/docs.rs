@@ -65,12 +65,12 @@ impl Docs {
 pub fn check() -> Result<()> {
     let (old, new) = documents()?;
     if old != new {
-        bail!("{DOCUMENT} does not list the invariants as the crates do: cargo xtask docs");
+        bail!("{DOCUMENT} does not match the invariants in the crates: run cargo xtask docs");
     }
     for (page, example) in EXAMPLES {
         let read = |path: &str| std::fs::read_to_string(root().join(path)).with_context(|| path.to_owned());
         if !read(page)?.contains(&format!("```rust\n{}```", read(example)?)) {
-            bail!("{page} does not show {example} as it is");
+            bail!("{page} does not contain the current text of {example}");
         }
     }
     Ok(())

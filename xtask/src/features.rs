@@ -70,7 +70,9 @@ fn others(alone: &Features, everything: &Features) -> Vec<String> {
     for (package, sets) in alone {
         let known = everything.get(package);
         for set in sets.iter().filter(|set| known.is_some_and(|known| !known.contains(*set))) {
-            others.push(format!("{package} has the features [{set}] alone, and {known:?} with everything"));
+            others.push(format!(
+                "{package} has the features [{set}] in this build, but {known:?} in the whole workspace"
+            ));
         }
     }
     others

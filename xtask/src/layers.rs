@@ -118,7 +118,7 @@ pub fn check() -> Result<()> {
         eprintln!("{line}");
     }
     if !wrong.is_empty() {
-        bail!("{} imports go the wrong way (docs/internals/architecture.md)", wrong.len());
+        bail!("{} imports violate the layering rule (docs/internals/architecture.md)", wrong.len());
     }
     Ok(())
 }
@@ -154,7 +154,7 @@ fn wrong(packages: &[WorkspacePackage]) -> Vec<String> {
                 wrong.push(format!("{name} may not import {import}"));
             }
             if is_pure(name) && IMPURE.contains(&import) && !dependency.optional {
-                wrong.push(format!("{name} decides only: {import} does things"));
+                wrong.push(format!("{name} must be pure, but {import} has side effects"));
             }
         }
     }

@@ -30,7 +30,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 
 #[derive(Debug, Parser)]
-#[command(name = "cargo xtask", about = "What developers of EggsFS run daily", max_term_width = 100)]
+#[command(name = "cargo xtask", about = "Development tasks for EggsFS", max_term_width = 100)]
 struct Cli {
     #[command(subcommand)]
     command: XtaskCommand,

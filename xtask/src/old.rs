@@ -98,7 +98,7 @@ fn resolve(commit: &str) -> Result<String> {
         if git(&["rev-parse", "--is-shallow-repository"])? == "true" {
             bail!("{commit} is not in this clone, which is shallow: git fetch --unshallow --tags");
         }
-        bail!("there is no commit {commit} here: git fetch --all --tags gets those that others have");
+        bail!("commit {commit} is not in this clone: git fetch --all --tags fetches missing commits");
     })
 }
 
@@ -131,7 +131,7 @@ fn build(commit: &str, profile: Profile, folder: &Path, place: &Path) -> Result<
     let ready = folder.join("ready");
     std::fs::create_dir_all(&ready)?;
     for program in programs(&built)? {
-        let name = program.file_name().context("a program has a name")?;
+        let name = program.file_name().context("a program has no file name")?;
         std::fs::rename(&program, ready.join(name))?;
     }
     std::fs::create_dir_all(place.parent().context("a folder above")?)?;

@@ -52,7 +52,7 @@ pub fn check() -> Result<()> {
     let missing = missing(&workspace)?;
     if !missing.is_empty() {
         bail!(
-            "the Debian package lists what is not there (client/eggsctl/Cargo.toml): {}",
+            "the Debian package lists files that do not exist (client/eggsctl/Cargo.toml): {}",
             missing.join(", ")
         );
     }

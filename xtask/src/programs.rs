@@ -72,7 +72,7 @@ pub fn simulation(release: bool) -> Result<PathBuf> {
 
 /// Returns the path of a built program in the target directory.
 pub fn binary(profile: &str, name: &str) -> Result<PathBuf> {
-    let own = std::env::current_exe().context("where this program lies")?;
+    let own = std::env::current_exe().context("cannot find the path of this program")?;
     let target = own.parent().and_then(|profile| profile.parent()).context("no target directory")?;
     Ok(target.join(profile).join(name))
 }

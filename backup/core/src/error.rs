@@ -15,7 +15,7 @@ pub enum BackupError {
     Contents(String),
     #[error("{0}")]
     Place(String),
-    #[error("another janitor writes backups there")]
+    #[error("another janitor is writing backups there")]
     Overtaken,
     #[error("its backup of {} has changes that the cluster lacks", utc_minute(*.0))]
     Ahead(Time),
@@ -23,7 +23,7 @@ pub enum BackupError {
     Diverged,
     #[error("the backup is damaged: {0}")]
     Damaged(String),
-    #[error("the backup has format {0}, which this program does not know: use a newer one")]
+    #[error("the backup has format {0}, which this program does not support: use a newer version")]
     Newer(u32),
 }
 

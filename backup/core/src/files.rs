@@ -100,7 +100,7 @@ pub(crate) fn open(name: BackupFileName, bytes: &Bytes) -> Result<Bytes, BackupE
     if hash(name, sealed) != blake3::Hash::from_bytes(*stored) {
         return Err(damaged("has a wrong checksum"));
     }
-    let rest = sealed.strip_prefix(MAGIC).ok_or_else(|| damaged("is not a file of a backup"))?;
+    let rest = sealed.strip_prefix(MAGIC).ok_or_else(|| damaged("is not a backup file"))?;
     let (format, body) = rest.split_first_chunk().ok_or_else(|| damaged("is too short"))?;
     match u32::from_le_bytes(*format) {
         FORMAT => Ok(bytes.slice_ref(body)),

@@ -114,7 +114,7 @@ async fn has_entries_of(
             }
         }
         if left.contains_key(&first) {
-            return Err(BackupError::Source(format!("the leader of {first} has sent nothing of it")));
+            return Err(BackupError::Source(format!("the leader of {first} sent no data for that group")));
         }
     }
     Ok(true)

@@ -19,7 +19,7 @@ pub enum PlaceError {
     /// The file failed the disk's or bucket's own checksum verification.
     #[error("the file is damaged")]
     Corrupt,
-    #[error("a file of that name has other bytes")]
+    #[error("a file of that name exists with different contents")]
     Exists,
     #[error("{0}")]
     Failed(String),

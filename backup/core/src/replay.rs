@@ -32,7 +32,7 @@ impl ReplayTable for MemoryTable {
 pub enum ReplayError {
     #[error("the backup is damaged: entry {missing} of {group} is missing")]
     Gap { group: GroupId, missing: u64 },
-    #[error("the backup is damaged: the entries of {group} do not lead to the state that the cluster had")]
+    #[error("the backup is damaged: replaying the entries of {group} does not reproduce the cluster's state")]
     OtherState { group: GroupId },
     #[error(transparent)]
     Table(#[from] TableError),

@@ -45,7 +45,10 @@ pub(super) async fn fsck(
 pub(super) fn problem(report: &FsckReport) -> Option<String> {
     let first = report.findings.first()?;
     let findings = count(report.findings.len() as u64, "finding", "findings");
-    Some(format!("fsck has {findings}, the first: {}: {}: {}", first.place, first.invariant, first.message))
+    Some(format!(
+        "fsck reported {findings}, the first: {}: {}: {}",
+        first.place, first.invariant, first.message
+    ))
 }
 
 async fn check(copy: ClientBuilder, progress: &RestoreProgress) -> Result<FsckReport> {

@@ -63,7 +63,7 @@ impl<'a> DrillHold<'a> {
                 // The hold survives several failed renewals, and the next check detects whether it has
                 // expired.
                 Err(Error::Client(error)) => {
-                    tracing::debug!(%error, "the hold of the drill is not renewed yet");
+                    tracing::debug!(%error, "cannot renew the drill's hold on the backups yet");
                 }
                 Err(error) => return error,
             }
@@ -89,7 +89,7 @@ impl<'a> DrillHold<'a> {
     /// Ends the hold without a result.
     pub async fn release(self) {
         if let Err(error) = self.client.change_backups(Change::HoldNs(0)).await {
-            tracing::debug!(%error, "the hold of the drill ends by itself");
+            tracing::debug!(%error, "cannot release the drill's hold on the backups: it will expire");
         }
     }
 

@@ -50,7 +50,7 @@ impl fmt::Display for BackupLine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "line {} is of {}, in {}, by {}",
+            "line {} is from {}, in {}, by {}",
             self.number,
             utc_minute(self.cut),
             self.place,

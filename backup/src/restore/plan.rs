@@ -87,7 +87,7 @@ impl RestoreNote {
 impl fmt::Display for RestoreNote {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            RestoreNote::Skipped { name, why } => write!(f, "{name} is passed over: {why}"),
+            RestoreNote::Skipped { name, why } => write!(f, "{name} is skipped: {why}"),
             RestoreNote::Unusable { place, cut: Some(cut), why } => {
                 write!(f, "{place}, as of {}: {why}", utc_minute(*cut))
             }
@@ -95,7 +95,7 @@ impl fmt::Display for RestoreNote {
             RestoreNote::NotGiven(path) => write!(f, "{} is a disk, too, and was not given", path.display()),
             RestoreNote::TakenOver(name) => write!(
                 f,
-                "another restore has taken over {name} since this backup. If its cluster has run, that one's changes are lost"
+                "another restore has taken over {name} since this backup. If that cluster has run, its changes are lost"
             ),
             RestoreNote::OtherSecret(path) => write!(
                 f,

@@ -149,7 +149,7 @@ fn word(name: &str, value: String) -> Result<String> {
     if value.bytes().all(|byte| byte.is_ascii_graphic()) {
         Ok(value)
     } else {
-        Err(unusable(format!("{name} has spaces or other characters that it cannot have")))
+        Err(unusable(format!("{name} contains spaces or other invalid characters")))
     }
 }
 

@@ -99,7 +99,7 @@ impl Address {
         if self.is_valid_key(key.strip_suffix('/').unwrap_or(&key)) {
             Ok(crate::raw::path_of(&key))
         } else {
-            Err(Error::new(ErrorKind::InvalidKey, "is not a valid key of an object"))
+            Err(Error::new(ErrorKind::InvalidKey, "is not a valid object key"))
         }
     }
 }
@@ -118,7 +118,7 @@ impl FromStr for Address {
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
         if !bucket.starts_with(|first: char| first.is_ascii_alphanumeric()) || !bucket.bytes().all(is_allowed)
         {
-            return Err(format!("'{}' is not a valid name of a bucket", bucket.escape_debug()));
+            return Err(format!("'{}' is not a valid bucket name", bucket.escape_debug()));
         }
         let mut address = Address { provider, bucket: bucket.to_owned(), prefix: String::new() };
         let prefix = prefix.strip_suffix('/').unwrap_or(prefix);

@@ -158,7 +158,7 @@ impl Bucket {
             let mut stream = found.into_stream();
             let first = stream.try_next().await?;
             let mut pieces =
-                vec![first.ok_or_else(|| Error::new(ErrorKind::Refused, "the answer has no bytes"))?];
+                vec![first.ok_or_else(|| Error::new(ErrorKind::Refused, "the response is empty"))?];
             while let Some(Ok(piece)) = stream.next().await {
                 pieces.push(piece);
             }
@@ -292,7 +292,7 @@ impl fmt::Debug for Bucket {
 }
 
 fn exists() -> Error {
-    Error::new(ErrorKind::Exists, "there is such an object already")
+    Error::new(ErrorKind::Exists, "the object already exists")
 }
 
 pub(crate) fn object(found: &GetResult) -> Object {

@@ -99,7 +99,7 @@ impl From<object_store::Error> for Error {
             ),
             // S3 can fail after it has sent the status 200.
             (Some(status), _) if is_busy(status) || status == 200 || code == "RequestTimeout" => {
-                (ErrorKind::Away, format!("the server is busy or fails ({said})"))
+                (ErrorKind::Away, format!("the server is busy or failing ({said})"))
             }
             (Some(_), _) => (ErrorKind::Refused, format!("the server refuses the request ({said})")),
             (None, _) if text.contains("redirect without LOCATION") => {

@@ -256,7 +256,7 @@ fn unavailable_error(why: &str) -> HttpError {
 
 fn idle_timeout_error(time: Duration) -> HttpError {
     unavailable_error(&format!(
-        "no bytes have moved for {}, half of --cloud-timeout",
+        "no bytes were transferred for {}, half of --cloud-timeout",
         humantime::format_duration(time)
     ))
 }

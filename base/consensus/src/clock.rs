@@ -75,7 +75,7 @@ impl SharedClock {
         let new = file.with_extension("new");
         let written = std::fs::write(&new, bytes).and_then(|()| std::fs::File::open(&new)?.sync_data());
         if let Err(error) = written.and_then(|()| std::fs::rename(&new, &*file)) {
-            tracing::debug!(file = %file.display(), %error, "the time is not noted");
+            tracing::debug!(file = %file.display(), %error, "cannot record the current time");
         }
     }
 }

@@ -11,7 +11,7 @@ pub enum ConsensusError {
     #[error("too many requests are waiting")]
     Busy,
     /// A bulk write waited too long in the queue, and was not proposed. The store is still making progress.
-    #[error("other bulk writes are ahead")]
+    #[error("other bulk writes are ahead in the queue")]
     Overloaded,
     /// The consensus thread is stopping, or was stopped by a storage error.
     #[error("consensus has stopped")]

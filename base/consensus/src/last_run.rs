@@ -120,10 +120,7 @@ fn mount_id(directory: &Path) -> io::Result<u64> {
         }
     }
     if stat.stx_mask & UNIQUE_MOUNT_ID.bits() == 0 {
-        return Err(io::Error::new(
-            ErrorKind::Unsupported,
-            "the kernel does not tell one mount from another",
-        ));
+        return Err(io::Error::new(ErrorKind::Unsupported, "the kernel does not provide unique mount ids"));
     }
     Ok(stat.stx_mnt_id)
 }

@@ -141,7 +141,7 @@ impl StoreOpener {
         let snapshots = SnapshotFiles::open(directory.join("snapshots"), Arc::clone(&self.space))?;
         let snapshots = snapshots.waking(Arc::clone(&self.wake));
         if rebuild && let Err(error) = remove_state(directory, &log, &snapshots) {
-            tracing::error!(%error, "the state cannot be rebuilt to make room");
+            tracing::error!(%error, "the state cannot be rebuilt to free space");
         }
         let state = SledState::open(&self.space, workers::memory(), Arc::clone(&self.wake))?;
         let machine_of = Arc::clone(&self.machine_of);
@@ -190,7 +190,7 @@ pub(crate) fn finish_start(replicas: &FileReplicas, directory: &Path, name: &str
     }
     let _ = std::fs::remove_file(directory.join(SUSPECT));
     if let Err(error) = replicas.log().remove_stale() {
-        tracing::warn!(host = name, %error, "files of the log that are not needed cannot be removed: the next start tries again");
+        tracing::warn!(host = name, %error, "obsolete log files cannot be removed: the next start tries again");
     }
     // Remove the old state in the background, because deleting a large file takes seconds.
     let directory = directory.to_owned();

@@ -86,10 +86,10 @@ fn decode(
         Body::Want(pb::SnapshotWant { index, term, offset }) => PeerMessage::Want { index, term, offset },
         Body::Piece(pb::SnapshotPiece { index, term, offset, total, bytes, crc }) => {
             if bytes.len() > PIECE_BYTES_MAX {
-                return Err(MalformedPeerMessage("a piece of a snapshot that is too long"));
+                return Err(MalformedPeerMessage("a snapshot piece that is too long"));
             }
             if crc32fast::hash(&bytes) != crc {
-                return Err(MalformedPeerMessage("a piece of a snapshot with a wrong checksum"));
+                return Err(MalformedPeerMessage("a snapshot piece with a wrong checksum"));
             }
             PeerMessage::Piece { index, term, offset, total, bytes }
         }

@@ -151,7 +151,7 @@ fn run(
                 is_soon
             }
             Err(error) if error.error.is_of_state() && !is_full(&error) && healed_until <= Instant::now() => {
-                tracing::warn!(%error, "the state is damaged: opening the store again, which rebuilds what is wrong");
+                tracing::warn!(%error, "the state is damaged: reopening the store to rebuild the damaged parts");
                 healed_until = Instant::now() + HEAL_INTERVAL;
                 false
             }

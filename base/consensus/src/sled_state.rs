@@ -360,7 +360,7 @@ impl GroupWriteJob {
         }
         match compact::compact_if_worth(&stored, is_tight) {
             Err(error) if is_refusal(&error.to_string()) && stored.database.check_writable().is_ok() => {
-                tracing::warn!(%error, "space could not be given back");
+                tracing::warn!(%error, "space could not be reclaimed");
             }
             compacted => compacted?,
         }

@@ -336,7 +336,7 @@ impl SnapshotStore for SnapshotFiles {
 /// Returns the error for a snapshot piece that arrives out of order. The data received so far can be fetched
 /// again.
 fn out_of_order_piece() -> StorageError {
-    StorageError::of_state("a piece of a snapshot that does not follow the one before")
+    StorageError::of_state("a snapshot piece arrived out of order")
 }
 
 /// Runs slow work on the directory in a separate thread.
@@ -360,7 +360,7 @@ fn truncate_after_end(group: GroupId, path: &Path, file: &File) -> Result<bool, 
     }
     let writable = OpenOptions::new().write(true).open(path).map_err(io_error)?;
     writable.set_len(end).and_then(|()| writable.sync_all()).map_err(io_error)?;
-    tracing::info!(path = %path.display(), end, "cut what followed the snapshot");
+    tracing::info!(path = %path.display(), end, "truncated trailing bytes after the snapshot");
     Ok(true)
 }
 
@@ -398,7 +398,7 @@ fn verify_snapshot(
 ) -> Result<SnapshotMeta, StorageError> {
     let meta = format::read_meta(path, file)?;
     if (meta.index, meta.term) != at {
-        return Err(damaged(path, "it is of another index"));
+        return Err(damaged(path, "it has a different index"));
     }
     let mut hash = eggs_machine::hash::StateHash::default();
     let read_to = format::read_pages(path, file, group, &mut |page| {
@@ -410,10 +410,10 @@ fn verify_snapshot(
     })?;
     let length = file.metadata().map_err(|error| failed(path, &error))?.len();
     if read_to != length {
-        return Err(damaged(path, "bytes after its end"));
+        return Err(damaged(path, "it has trailing bytes"));
     }
     if hash != meta.hash {
-        return Err(damaged(path, "its rows do not have its hash"));
+        return Err(damaged(path, "its rows do not match its hash"));
     }
     Ok(meta)
 }
@@ -432,7 +432,7 @@ fn move_into_place(meta: &SnapshotMeta, from: &Path, to: &Path) -> Result<(), St
         remove_file(from)?;
         let index = meta.index;
         let newer = there.index;
-        let what = format!("{}: a snapshot at {index} came after one at {newer}", to.display());
+        let what = format!("{}: a snapshot at {index} arrived after one at {newer}", to.display());
         return Err(StorageError::new(what));
     }
     fs::rename(from, to).map_err(|error| failed(from, &error))

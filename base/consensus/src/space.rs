@@ -79,7 +79,7 @@ impl StoreSpace {
         {
             self.mark_full();
         } else if self.is_full.swap(false, Relaxed) {
-            tracing::info!(path = %self.directory.display(), "the disk has room again");
+            tracing::info!(path = %self.directory.display(), "the disk has free space again");
         }
         disk
     }
@@ -92,7 +92,7 @@ impl StoreSpace {
             let _ = fs::remove_file(self.directory.join("ballast"));
         }
         if !self.is_full.swap(true, Relaxed) {
-            tracing::warn!(path = %self.directory.display(), "the disk is almost full: refusing what adds data");
+            tracing::warn!(path = %self.directory.display(), "the disk is almost full: refusing requests that add data");
         }
     }
 }

@@ -305,7 +305,7 @@ fn scalar(value: &toml::Value) -> Result<OsString, String> {
         toml::Value::Integer(number) => Ok(number.to_string().into()),
         toml::Value::Float(number) => Ok(number.to_string().into()),
         toml::Value::Boolean(set) => Ok(set.to_string().into()),
-        _ => Err("a text, a number, true or false is expected".to_owned()),
+        _ => Err("a string, a number, true or false is expected".to_owned()),
     }
 }
 

@@ -14,12 +14,12 @@ pub fn raise_limit() {
     if current != maximum
         && let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })
     {
-        tracing::warn!(%error, "the limit of open files stays as it is");
+        tracing::warn!(%error, "cannot raise the limit of open files");
     }
     if limit() < LOW_DESCRIPTOR_LIMIT {
         tracing::warn!(
             limit = limit(),
-            "few files can be open at once: raise the hard limit (ulimit -Hn, LimitNOFILE=)"
+            "the limit of open files is low: raise the hard limit (ulimit -Hn, LimitNOFILE=)"
         );
     }
 }

@@ -483,7 +483,10 @@ impl fmt::Display for DirectoryError {
                 "directory {path} is not empty and not a data directory (it has '{example}'): choose an empty one"
             ),
             Problem::NotOurs => {
-                write!(f, "directory {path} has a FORMAT file of something else: choose an empty directory")
+                write!(
+                    f,
+                    "directory {path} has a FORMAT file from another program: choose an empty directory"
+                )
             }
             Problem::Damaged => write!(
                 f,

@@ -115,7 +115,7 @@ impl Gate {
             tracing::warn!(
                 %error,
                 file = %file.display(),
-                "cannot remember that the cluster is closed: the next start does not know it until the registry answers"
+                "cannot record that the cluster is closed: after a restart, this is unknown until the registry answers"
             );
         }
     }

@@ -230,7 +230,7 @@ fn mark(path: &Path) -> io::Result<()> {
     let mut present = Vec::new();
     file.read_to_end(&mut present)?;
     if present != text {
-        return Err(io::Error::other("it has changed just now"));
+        return Err(io::Error::other("it was modified concurrently"));
     }
     // The two cases of a letter differ in this bit.
     file.write_all_at(&[first ^ 0x20], at)?;

@@ -29,7 +29,7 @@ pub fn shutdown() -> io::Result<CancellationToken> {
                 tracing::info!(signal = name, "stopping");
                 told.cancel();
             } else {
-                tracing::warn!(signal = name, "asked twice, exiting without draining");
+                tracing::warn!(signal = name, "second signal received, exiting without draining");
                 std::process::exit(EXIT_SECOND_SIGNAL);
             }
         }

@@ -79,7 +79,7 @@ impl fmt::Display for Doubt {
         match *self {
             Doubt::ClockJump(seconds) => write!(f, "the clocks have jumped {}", clock_jump_text(seconds)),
             Doubt::Lead(seconds) => {
-                write!(f, "the cluster's time is {} ahead of the clocks, and stands still", period(seconds))
+                write!(f, "the cluster's time is {} ahead of the clocks, and is stalled", period(seconds))
             }
             Doubt::NewerBackup(newer) => {
                 write!(f, "a backup of {} has changes that this cluster lacks", utc_minute(Time(newer.cut)))

@@ -149,7 +149,7 @@ impl LastConnectTimeout {
         let (now, last) = (Instant::now(), *self.0.lock());
         match last {
             Some(last) if now.duration_since(last) < SAME_TRY => {
-                Err(io::Error::new(io::ErrorKind::TimedOut, "no answer to an attempt to connect"))
+                Err(io::Error::new(io::ErrorKind::TimedOut, "the connection attempt timed out"))
             }
             _ => Ok(now),
         }
@@ -296,7 +296,7 @@ mod tests {
             requests.spawn(channel.clone().oneshot(Request::new(Body::empty())));
         }
         let errors = requests.join_all().await.into_iter().map(|answer| format!("{:?}", answer.unwrap_err()));
-        let tries = errors.filter(|error| !error.contains("no answer to an attempt to connect")).count();
+        let tries = errors.filter(|error| !error.contains("the connection attempt timed out")).count();
         assert!((1..8).contains(&tries), "{tries} requests have waited for a try of their own");
     }
 

@@ -202,7 +202,7 @@ impl Trust {
         let handshake = Box::pin(TlsConnector::from(Arc::new(config)).connect(name, Buffered::new(stream)));
         match tokio::time::timeout(timeout, handshake).await {
             Ok(stream) => Ok(Box::new(TlsStream::Client(stream?))),
-            Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "no answer to the greeting in TLS")),
+            Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake timed out")),
         }
     }
 

@@ -97,7 +97,7 @@ impl BrowserCertificate {
                     // certificate in that case.
                     match read(chain, key) {
                         Ok(renewed) => *loaded = renewed,
-                        Err(why) => tracing::warn!(%why, "the certificate is not renewed"),
+                        Err(why) => tracing::warn!(%why, "cannot reload the certificate"),
                     }
                 }
                 Ok(Arc::clone(loaded))

@@ -163,14 +163,14 @@ impl Identity {
         // file for the owner.
         let bytes = bytes.strip_suffix(&[0; OWNER]).unwrap_or(bytes);
         if length as usize != bytes.len() || bytes.len() < FIXED + CRC {
-            return Err(damaged("it is not as long as it says"));
+            return Err(damaged("its size does not match its length field"));
         }
         let (body, crc) = bytes.split_at(bytes.len() - CRC);
         if u32_at(crc, 0) != Some(crc32fast::hash(body)) {
             return Err(damaged("its CRC is wrong"));
         }
         if body.len() != FIXED + usize::from(body[81]) + owner_bytes(version) {
-            return Err(damaged("its failure domain is not as long as it says"));
+            return Err(damaged("its failure domain does not match its length field"));
         }
         let (body, owner) = body.split_at(body.len() - owner_bytes(version));
         let identity = Identity {
@@ -208,10 +208,10 @@ impl Identity {
 /// A description of the problem.
 pub fn failure_domain(domain: &str) -> Result<(), &'static str> {
     if domain.is_empty() || domain.len() > FAILURE_DOMAIN_BYTES_MAX {
-        return Err("a failure domain has 1 to 64 bytes");
+        return Err("a failure domain must have 1 to 64 bytes");
     }
     if domain.chars().any(char::is_control) {
-        return Err("a failure domain has no control characters");
+        return Err("a failure domain must not contain control characters");
     }
     Ok(())
 }

@@ -223,8 +223,7 @@ impl Encoder {
     /// Returns the next bytes of the object. The last piece of the contents completes it.
     pub fn push(&mut self, mut piece: Bytes) -> eggs_cloud::Result<Vec<Bytes>> {
         let Some(chunks) = &mut self.0 else { return Ok(vec![piece]) };
-        let failed =
-            || eggs_cloud::Error::new(ErrorKind::Refused, "there are no random bytes to encrypt with");
+        let failed = || eggs_cloud::Error::new(ErrorKind::Refused, "cannot get random bytes for encryption");
         let mut sealed = Vec::new();
         while let Some((number, contents)) = chunks.fill(&mut piece, 0) {
             sealed.push(chunks.seal(number, &contents).ok_or_else(failed)?);

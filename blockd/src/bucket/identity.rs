@@ -23,7 +23,7 @@ pub(crate) enum Unusable {
     Unknown,
     #[error("it is encrypted, and {KEY} is not set")]
     KeyMissing,
-    #[error("it is encrypted with another key than {KEY}")]
+    #[error("it is encrypted with a different key than {KEY}")]
     WrongKey,
     #[error("it is encrypted, and its object {IDENTITY} was replaced by one that says otherwise")]
     MadePlain,

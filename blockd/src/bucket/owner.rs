@@ -151,7 +151,7 @@ impl BucketBlockService {
         // If recording the conflict fails, the next ownership check retries.
         let unrecorded = self.refresh_owner().await.err().map(|why| why.to_string());
         let object = path(block);
-        tracing::error!(bucket = %self.objects.address(), object, unrecorded, "a new block exists already, with other bytes");
+        tracing::error!(bucket = %self.objects.address(), object, unrecorded, "a new block already exists with different contents");
         self.refusal(BlockError::ReadOnly, format_args!("{object} exists already: {FOREIGN}"))
     }
 }

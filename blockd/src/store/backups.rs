@@ -84,7 +84,7 @@ impl BackupFolder {
         match rfs::openat(root, BACKUP, DIRECTORY | OFlags::NOFOLLOW, Mode::empty()) {
             Ok(folder) => Ok(Some(BackupFolder { folder, faults: None })),
             Err(Errno::NOENT) => Ok(None),
-            Err(error) => Err(io_error("open the directory of backups")(error)),
+            Err(error) => Err(io_error("open the backup directory")(error)),
         }
     }
 
@@ -95,7 +95,7 @@ impl BackupFolder {
     }
 
     fn version(&self) -> Result<BackupFolderVersion, StoreError> {
-        let stat = rfs::fstat(&self.folder).map_err(io_error("look at the directory of backups"))?;
+        let stat = rfs::fstat(&self.folder).map_err(io_error("stat the backup directory"))?;
         let changed = Duration::new(stat.st_ctime as u64, stat.st_ctime_nsec as u32);
         Ok(BackupFolderVersion { inode: stat.st_ino, changed_at: Time::ZERO.saturating_add(changed) })
     }
@@ -116,9 +116,9 @@ impl BackupFolder {
         let file = match self.file(&name.to_string(), OFlags::RDONLY) {
             Ok(file) => file,
             Err(Errno::NOENT) => return Ok(None),
-            Err(error) => return Err(io_error("open a file of a backup")(error)),
+            Err(error) => return Err(io_error("open a backup file")(error)),
         };
-        let (length, _) = file.lengths().map_err(io_error("look at a file of a backup"))?;
+        let (length, _) = file.lengths().map_err(io_error("stat a backup file"))?;
         if length > FILE_BYTES_MAX as u64 {
             return Err(StoreError::Corrupt(format!("{name} is too long")));
         }
@@ -127,18 +127,18 @@ impl BackupFolder {
             Err(error) if Errno::from_io_error(&error) == Some(Errno::IO) => {
                 Err(StoreError::Corrupt(format!("{name} cannot be read: {error}")))
             }
-            Err(error) => Err(io_error("read a file of a backup")(error)),
+            Err(error) => Err(io_error("read a backup file")(error)),
         }
     }
 
     /// Writes and syncs a file. The caller must sync the directory to make the name durable.
     fn write(&self, name: BackupFileName, bytes: &[u8]) -> Result<(), StoreError> {
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::TRUNC;
-        let file = self.file(UNFINISHED, flags).map_err(io_error("make a file of a backup"))?;
-        file.write_all(bytes, 0).map_err(io_error("write a file of a backup"))?;
-        file.sync().map_err(io_error("make a file of a backup durable"))?;
+        let file = self.file(UNFINISHED, flags).map_err(io_error("create a backup file"))?;
+        file.write_all(bytes, 0).map_err(io_error("write a backup file"))?;
+        file.sync().map_err(io_error("sync a backup file"))?;
         rfs::renameat(&self.folder, UNFINISHED, &self.folder, name.to_string())
-            .map_err(io_error("name a file of a backup"))
+            .map_err(io_error("rename a backup file"))
     }
 
     fn file(&self, name: &str, flags: OFlags) -> Result<DiskFile, Errno> {
@@ -158,12 +158,12 @@ impl BackupFolder {
         match rfs::unlinkat(&self.folder, name, AtFlags::empty()) {
             Ok(()) => Ok(true),
             Err(Errno::NOENT) => Ok(false),
-            Err(error) => Err(io_error("remove a file of a backup")(error)),
+            Err(error) => Err(io_error("remove a backup file")(error)),
         }
     }
 
     fn sync(&self) -> Result<(), StoreError> {
-        rfs::fsync(&self.folder).map_err(io_error("make the names of backups durable"))
+        rfs::fsync(&self.folder).map_err(io_error("sync the backup directory"))
     }
 }
 
@@ -268,12 +268,12 @@ impl Store {
         self.check_writable()?;
         match rfs::mkdirat(&self.root, BACKUP, Mode::from_raw_mode(0o700)) {
             Ok(()) | Err(Errno::EXIST) => {}
-            Err(error) => return Err(io_error("make the directory of backups")(error)),
+            Err(error) => return Err(io_error("create the backup directory")(error)),
         }
         // Sync even if the directory already existed, because the attempt that created it may have ended
         // before the sync.
-        rfs::fsync(&self.root).map_err(io_error("make the directory of backups durable"))?;
-        self.backup_folder()?.ok_or_else(|| io_error("open the directory of backups")(Errno::NOENT))
+        rfs::fsync(&self.root).map_err(io_error("sync the parent of the backup directory"))?;
+        self.backup_folder()?.ok_or_else(|| io_error("open the backup directory")(Errno::NOENT))
     }
 }
 

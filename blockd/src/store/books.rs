@@ -136,7 +136,7 @@ impl Books {
             since.extend_from_slice(entries);
         }
         let Some(journal) = self.usable().cloned() else {
-            return Err(io::Error::other("the journal is out of use"));
+            return Err(io::Error::other("the journal is unavailable"));
         };
         let bytes = encoded(entries, self.next);
         let at = self.next * ENTRY_BYTES as u64;
@@ -235,7 +235,7 @@ impl Store {
         // rename is durable, no journal is used and nothing can be erased. If the sync fails, the journal is
         // rewritten again.
         books.journal = None;
-        self.sync_names().map_err(io_error("make a journal's name durable"))?;
+        self.sync_names().map_err(io_error("sync the journal's directory"))?;
         (books.journal, books.next, books.allocated_end, books.since) = (Some(journal), next, 0, None);
         books.marked.extend(failed);
         Ok(())

@@ -107,7 +107,7 @@ impl Store {
         let value = counter::next(self.counter.value.load(Ordering::Acquire), eggs_daemon::clock::wall());
         self.write_durably(&self.root, COUNTER, &counter::encode(value))?;
         if !*has_name {
-            rfs::fsync(&self.root).map_err(io_error("make the counter's name durable"))?;
+            rfs::fsync(&self.root).map_err(io_error("sync the counter's directory"))?;
             *has_name = true;
         }
         self.counter.value.store(value, Ordering::Release);

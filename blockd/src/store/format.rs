@@ -28,7 +28,7 @@ pub enum OpenProblem {
     Missing,
     #[error("it is not formatted")]
     NotFormatted,
-    #[error("the directory is neither empty nor a disk of EggsFS (no file '{IDENTITY_FILE}' in it)")]
+    #[error("the directory is neither empty nor an EggsFS disk (no file '{IDENTITY_FILE}' in it)")]
     NotEmpty,
     #[error("{0}")]
     Identity(#[from] IdentityError),
@@ -136,7 +136,7 @@ pub fn format(path: &Path, identity: &Identity) -> Result<(), OpenError> {
     let problem = |problem| OpenError { path: path.to_owned(), problem };
     let encoded = identity.encode().map_err(|error| problem(error.into()))?;
     std::fs::create_dir_all(path)
-        .map_err(|source| problem(OpenProblem::Io { what: "make the directory", source }))?;
+        .map_err(|source| problem(OpenProblem::Io { what: "create the directory", source }))?;
     let root = rfs::open(path, DIRECTORY, Mode::empty())
         .map_err(|error| problem(OpenProblem::io("open the directory")(error)))?;
     lock(&root).map_err(problem)?;

@@ -274,7 +274,7 @@ impl StreamedRecord {
             .segment
             .file
             .allocate(u64::from(extent.offset), extent.bytes(), false)
-            .map_err(io_error("make room for a block"))?;
+            .map_err(io_error("allocate space for a block"))?;
         Ok(streamed)
     }
 

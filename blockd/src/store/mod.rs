@@ -129,7 +129,7 @@ pub enum CheckError {
     #[error("{0}")]
     Lost(String),
     /// This process could not perform the check, so the disk's state is unknown.
-    #[error("the disk cannot be looked at: {0}")]
+    #[error("the disk cannot be checked: {0}")]
     Blind(Errno),
 }
 
@@ -299,7 +299,7 @@ impl Store {
             _ => return lost("the directory of its segments is gone"),
         }
         if self.read_only && !self.options.is_borrowed && !self.mounted_read_only() {
-            return lost("it was read-only and is not any more: it is opened again");
+            return lost("it is no longer read-only: it will be reopened");
         }
         Ok(())
     }
@@ -325,7 +325,7 @@ impl Store {
     /// # Errors
     /// Fails if the file system does not report its space.
     pub fn space(&self) -> Result<Space, StoreError> {
-        let stat = rfs::fstatvfs(&self.root).map_err(io_error("ask for free space"))?;
+        let stat = rfs::fstatvfs(&self.root).map_err(io_error("query free space"))?;
         let read_only = self.read_only || stat.f_flag.contains(rfs::StatVfsMountFlags::RDONLY);
         // File systems without a fixed number of inodes report a total of 0.
         let lacks_inodes = stat.f_files > 0 && stat.f_favail == 0;
@@ -507,7 +507,7 @@ impl Store {
     fn still_there(&self) -> Result<(), StoreError> {
         self.check().map_err(|error| match error {
             CheckError::Lost(_) => BlockError::DiskLost.into(),
-            CheckError::Blind(error) => io_error("look at the disk")(error),
+            CheckError::Blind(error) => io_error("check the disk")(error),
         })
     }
 
@@ -569,7 +569,7 @@ impl Store {
         let name = segment_name(number);
         let fd = rfs::openat(&self.segments, &name, flags, Mode::from_raw_mode(0o600))
             .map_err(io_error("make a segment"))?;
-        rfs::fsync(&self.segments).map_err(io_error("make a segment's name durable"))?;
+        rfs::fsync(&self.segments).map_err(io_error("sync the segment directory"))?;
         let segment = Arc::new(Segment::new(number, self.file(fd, &name)));
         self.keep_open(&mut self.open.lock(), Arc::clone(&segment));
         self.books.lock().index.grow(number, 0);

@@ -108,8 +108,8 @@ fn open(path: &Path, cluster: ClusterId, options: Options) -> Result<Arc<Store>,
         Err(Errno::NOENT | Errno::NOTDIR) => return Err(OpenProblem::Incomplete(SEGMENTS)),
         Err(error) => return Err(OpenProblem::io("open its directories")(error)),
     };
-    let stat = rfs::fstat(&root).map_err(OpenProblem::io("look at the directory"))?;
-    let space = rfs::fstatvfs(&root).map_err(OpenProblem::io("ask for free space"))?;
+    let stat = rfs::fstat(&root).map_err(OpenProblem::io("stat the directory"))?;
+    let space = rfs::fstatvfs(&root).map_err(OpenProblem::io("query free space"))?;
     let read_only = options.is_borrowed || rejects_writes(&root) || rejects_new_file(&segments);
     let counter = DiskChangeCounter::read(&root).map_err(OpenProblem::io("read its counter"))?;
     let share = space.f_blocks.saturating_mul(space.f_frsize) / SEGMENT_SHARE;
@@ -118,7 +118,7 @@ fn open(path: &Path, cluster: ClusterId, options: Options) -> Result<Arc<Store>,
 
     let mut store = Store {
         segment_bytes: options.segment_bytes.unwrap_or(share),
-        freeing: freeing(&root).map_err(OpenProblem::io("ask for its file system"))?,
+        freeing: freeing(&root).map_err(OpenProblem::io("query its file system"))?,
         maintained_blocks: Mutex::default(),
         identity,
         identity_bytes,
@@ -159,7 +159,7 @@ fn open(path: &Path, cluster: ClusterId, options: Options) -> Result<Arc<Store>,
     // found those blocks again.
     let gone = displaced.into_iter().filter(|&block| recovery.index.get(block).is_none()).count();
     if gone > 0 {
-        tracing::error!(path = %path.display(), blocks = gone, "segments are gone, and their blocks with them");
+        tracing::error!(path = %path.display(), blocks = gone, "segments are missing, and their blocks are lost");
     }
     let unfinished = scan.unfinished;
     let rewrite = recovery.changed || !to_erase.is_empty() || journal.is_none();
@@ -236,14 +236,14 @@ impl SegmentScan<'_> {
             let Some(segment) = segment else { continue };
             let before = self.unreadable;
             let walk = self.walk(&segment);
-            let walk = walk.map_err(|source| OpenProblem::Io { what: "look at a segment", source })?;
+            let walk = walk.map_err(|source| OpenProblem::Io { what: "scan a segment", source })?;
             let readable = self.unreadable == before;
             if self.unreadable > UNREADABLE_MAX || (!readable && walk.records.is_empty()) {
                 return Err(OpenProblem::Io { what: "read its segments", source: Errno::IO.into() });
             }
             if walk.gaps > 0 {
                 let path = self.store.path.display();
-                tracing::warn!(%path, segment = segment_name(number), gaps = walk.gaps, "there are bytes between records that belong to none");
+                tracing::warn!(%path, segment = segment_name(number), gaps = walk.gaps, "found stray bytes between records");
             }
             let mut unreadable = 0;
             to_erase.extend(recovery.adopt(number, &walk, |block, place| {
@@ -313,7 +313,7 @@ impl Store {
     /// An I/O error if any part of the segment cannot be read.
     pub(super) fn erased_in(&self, segment: &Segment) -> Result<Vec<Entry>, StoreError> {
         let mut scan = SegmentScan { store: self, unfinished: Vec::new(), unreadable: 0 };
-        let walk = scan.walk(segment).map_err(super::io_error("look at a segment"))?;
+        let walk = scan.walk(segment).map_err(super::io_error("scan a segment"))?;
         if scan.unreadable > 0 {
             return Err(super::io_error("read a segment")(Errno::IO));
         }
@@ -337,12 +337,12 @@ impl Store {
         };
         let read = file.lengths().and_then(|(length, _)| match length {
             0..=JOURNAL_BYTES_MAX => self.read_in_pieces(&file, length as usize),
-            _ => Err(io::Error::other("it is too long to be one")),
+            _ => Err(io::Error::other("it is too long to be a journal")),
         });
         let bytes = match read {
             Ok(bytes) => bytes,
             Err(error) => {
-                tracing::warn!(path = %self.path.display(), %error, "the journal cannot be read: all segments are looked through");
+                tracing::warn!(path = %self.path.display(), %error, "the journal cannot be read: scanning all segments");
                 return Ok(None);
             }
         };
@@ -358,7 +358,7 @@ impl Store {
         match journal::read(&bytes, self.identity.service, apply) {
             Some(End::At(end)) => Ok(Some((recovery, JournalFile::new(file), end / ENTRY_BYTES as u64))),
             Some(End::Damaged) | None => {
-                tracing::warn!(path = %self.path.display(), "the journal is damaged: all segments are looked through");
+                tracing::warn!(path = %self.path.display(), "the journal is damaged: scanning all segments");
                 Ok(None)
             }
         }
@@ -386,7 +386,7 @@ impl Store {
             {
                 Ok(stat) => stat,
                 Err(Errno::NOENT) => continue,
-                Err(error) => return Err(OpenProblem::io("look at a segment")(error)),
+                Err(error) => return Err(OpenProblem::io("scan a segment")(error)),
             };
             let length = stat.st_size as u64;
             let allocated_bytes = stat.st_blocks as u64 * 512;
@@ -435,7 +435,7 @@ impl Store {
         let mut lanes = [&self.small, &self.large].into_iter();
         for UnsealedSegment { segment, end } in unfinished {
             let Some(end) = end else { continue };
-            segment.file.truncate(u64::from(end)).map_err(super::io_error("cut off a torn end"))?;
+            segment.file.truncate(u64::from(end)).map_err(super::io_error("truncate a torn write"))?;
             segment.sync(self)?;
             if end == 0 {
                 rfs::unlinkat(&self.segments, segment_name(segment.number), rfs::AtFlags::empty())

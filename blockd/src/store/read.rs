@@ -190,7 +190,7 @@ impl StoredBlock<'_> {
         match found {
             Ok(found) if found == expected => {}
             Ok(Record { kind: Kind::Erased, .. }) => return Err(self.mismatch_error()),
-            Ok(_) => return Err(self.corrupt("its header is of another block")),
+            Ok(_) => return Err(self.corrupt("its header belongs to another block")),
             Err(error) => return Err(self.corrupt(&error.to_string())),
         }
         let mut crc = 0;
@@ -232,7 +232,7 @@ impl StoredBlock<'_> {
     /// # Errors
     /// `Corrupt` if the CRCs differ.
     pub fn check_crc(&self, crc: u32) -> Result<(), StoreError> {
-        if crc == self.place.crc { Ok(()) } else { Err(self.corrupt("its bytes do not have its CRC")) }
+        if crc == self.place.crc { Ok(()) } else { Err(self.corrupt("its bytes do not match its CRC")) }
     }
 
     /// Returns the error for unexpected bytes: the block was erased or moved meanwhile, or is damaged.
@@ -240,7 +240,7 @@ impl StoredBlock<'_> {
         match self.store.books.lock().index.get(self.block) {
             None => BlockError::UnknownBlock.into(),
             Some(place) if place != self.place => BlockError::Busy.into(),
-            Some(_) => self.corrupt("its bytes are not those that were written"),
+            Some(_) => self.corrupt("its bytes differ from what was written"),
         }
     }
 

@@ -175,7 +175,7 @@ async fn unusable_disk_is_rejected_unmodified_with_one_line_error() {
     std::fs::create_dir(&full).unwrap();
     std::fs::write(full.join("letter"), b"dear").unwrap();
     let before = tree(&full);
-    assert!(refusal(vec![disk(&full)]).contains("neither empty nor a disk"));
+    assert!(refusal(vec![disk(&full)]).contains("neither empty nor an EggsFS disk"));
     assert_eq!(tree(&full), before);
     let file = full.join("letter");
     assert!(!refusal(vec![disk(&file)]).contains('\n'));
@@ -234,7 +234,7 @@ async fn inspect_reports_journaled_blocks_missing_from_segments() {
     let bad = blocks.matches(" damaged").count() + blocks.matches(" missing").count();
     assert_eq!((code, blocks.matches(" good").count() + bad), (Some(1), 9), "{blocks}");
     assert!(blocks.contains(" missing") && stderr.contains(" missing: in the journal"), "{blocks}{stderr}");
-    assert!(stderr.contains("not a disk of EggsFS: no file 'identity'"), "{stderr}");
+    assert!(stderr.contains("not an EggsFS disk: no file 'identity'"), "{stderr}");
 
     // Reads of the missing blocks fail, but the disk is served.
     let daemon = Daemon::start(vec![disk(&path)]).await;
@@ -307,7 +307,7 @@ async fn disk_with_hung_write_is_lost_until_write_completes() {
     let hung = daemon.write(write(&a, block(2), &bytes));
     let meanwhile = async {
         let stats = daemon.until(|stats| lost(stats) == [true, false]).await;
-        assert!(stats[0].problem.contains("end of a write"), "{}", stats[0].problem);
+        assert!(stats[0].problem.contains("write to it is stalled"), "{}", stats[0].problem);
         // Requests for this disk would wait behind the hung write, so they are rejected immediately and can
         // go to another disk.
         assert_eq!(daemon.write(write(&a, block(3), &bytes)).await, Err(BlockError::DiskLost));

@@ -214,7 +214,8 @@ pub(crate) mod milliseconds {
     }
 
     pub fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<Duration, D::Error> {
-        from_ms(f64::deserialize(input)?).ok_or_else(|| D::Error::custom("a time is not from 0 to 24 hours"))
+        from_ms(f64::deserialize(input)?)
+            .ok_or_else(|| D::Error::custom("a time must be between 0 and 24 hours"))
     }
 }
 

@@ -199,7 +199,7 @@ impl World {
         }
         if early > 0 {
             self.remark(format!(
-                "the memory for former bytes is full: the oldest changes ({early}) are visible early"
+                "the memory for overwritten bytes is full: the oldest changes ({early}) are visible early"
             ));
         }
     }

@@ -17,7 +17,7 @@ const PIECE: usize = 16 << 10;
 /// validated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum CodeError {
-    #[error("({0}, {1}) blocks cannot be coded")]
+    #[error("({0}, {1}) blocks cannot be encoded")]
     Parameters(usize, usize),
     #[error("cells of different lengths, too few of them, or invalid indexes")]
     Cells,

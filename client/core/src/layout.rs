@@ -25,11 +25,11 @@ const _: () = {
 /// The reason why a layout is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LayoutError {
-    #[error("({data}, {parity}) blocks are not possible")]
+    #[error("a layout of ({data}, {parity}) blocks is not valid")]
     Blocks { data: u32, parity: u32 },
-    #[error("{stripes} stripes of cells of {cell_size} bytes are not possible")]
+    #[error("a layout of {stripes} stripes with cells of {cell_size} bytes is not valid")]
     Cells { stripes: u32, cell_size: u32 },
-    #[error("blocks of {capacity} bytes together cannot hold a span of {size}")]
+    #[error("blocks with a total of {capacity} bytes cannot hold a span of {size}")]
     Capacity { capacity: u64, size: u32 },
     #[error("policies: {0}")]
     Policies(String),

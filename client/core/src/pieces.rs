@@ -38,13 +38,13 @@ const HOPS_MAX: u32 = 128;
 pub enum PieceError {
     #[error(transparent)]
     Span(#[from] SpanError),
-    #[error("the pieces of inode {0} do not have its size and CRC")]
+    #[error("the pieces of inode {0} do not match its size and CRC")]
     Pieces(InodeId),
     #[error("a piece reaches beyond the end of inode {0}")]
     Beyond(InodeId),
-    #[error("more than {HOPS_MAX} files borrow from each other in a row")]
+    #[error("a chain of shared references is longer than {HOPS_MAX} files")]
     TooDeep,
-    #[error("the bytes that were copied do not have the CRC of their pieces")]
+    #[error("the copied bytes do not match the CRC of their pieces")]
     Copied,
     /// The file was restriped. This is not corruption: call [`Catalog::forget`] and retry.
     #[error("inode {0} has lost its pieces")]

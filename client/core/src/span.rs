@@ -13,7 +13,7 @@ use crate::layout::{Layout, LayoutError, Rules, Storage};
 pub enum SpanError {
     #[error("span at {offset}: {size} bytes is not a valid size")]
     Size { offset: u64, size: u32 },
-    #[error("span at {offset}: storage class {class} and what it holds do not agree")]
+    #[error("span at {offset}: storage class {class} does not match its contents")]
     Body { offset: u64, class: u32 },
     #[error("span at {offset}: {error}")]
     Layout { offset: u64, error: LayoutError },
@@ -21,7 +21,7 @@ pub enum SpanError {
     Count { offset: u64, found: usize, expected: usize },
     #[error("span at {found} where one at {expected} is needed")]
     Order { expected: u64, found: u64 },
-    #[error("spans reach to {reached} in a file of {size} bytes")]
+    #[error("spans end at {reached} in a file of {size} bytes")]
     End { reached: u64, size: u64 },
 }
 

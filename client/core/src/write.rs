@@ -169,7 +169,7 @@ impl WriteSpan {
         if (span.spills || span.is_fitted) && placed.is_empty() {
             span.left_out = span.spills.then_some(Instead::Bucket);
             span.over = true;
-            span.steps.push_back(WriteStep::Failed("the disks have no room".to_owned()));
+            span.steps.push_back(WriteStep::Failed("the disks have no free space".to_owned()));
         } else {
             span.place(placed)?;
         }
@@ -379,10 +379,10 @@ impl WriteSpan {
         for block in placed {
             let wrong = |what: &str| PlacementError(format!("block {}: {what}", block.index));
             if !asked.remove(&block.index) {
-                return Err(wrong("not asked for, or twice"));
+                return Err(wrong("not requested, or placed twice"));
             }
             if block.size != self.size || Some(&block.crc) != self.crcs.get(block.index as usize) {
-                return Err(wrong("another size or CRC"));
+                return Err(wrong("wrong size or CRC"));
             }
             if block.block_service == 0 || block.certificate.len() > MAC_BYTES_MAX {
                 return Err(wrong("no service or certificate"));

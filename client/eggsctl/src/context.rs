@@ -285,7 +285,7 @@ impl CommandContext {
             client.close().await;
         };
         if tokio::time::timeout(patience, giving_up).await.is_err() {
-            tracing::debug!("half-written files were not given up; they go by their deadlines");
+            tracing::debug!("half-written files were not discarded; they will expire at their deadlines");
         }
     }
 }

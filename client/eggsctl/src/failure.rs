@@ -233,7 +233,7 @@ fn advice(hint: &Hint) -> Option<&'static str> {
             "read the whole tree with --at TIME, and watch with --from TIME and a new cursor file"
         }
         Hint::ConfirmFollow => {
-            "--yes makes it like the source, and keeps its files in a snapshot for 30 days"
+            "--yes makes it match the source, and keeps its files in a snapshot for 30 days"
         }
         Hint::Salvage => "`eggsctl get --salvage` saves what is readable",
         Hint::FollowAfresh => "run the command again to make a new copy",

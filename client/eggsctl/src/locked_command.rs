@@ -57,7 +57,7 @@ pub async fn run(context: &CommandContext, path: &ClusterPath, guard: Guard, wor
         return Err(CommandFailure::refused(path, "lost while the command ran"));
     };
     if !matches!(released, Ok(Ok(()))) {
-        context.out.remark(format_args!("{path}: could not be given back, and will expire"));
+        context.out.remark(format_args!("{path}: could not be released, and will expire"));
     }
     if code == 0 { Ok(()) } else { Err(CommandFailure::Ended(code)) }
 }
@@ -105,8 +105,8 @@ impl LockedProcessGroup {
         let mut shell = Command::new("/bin/sh");
         shell.args(["-c", WATCHDOG]).env_clear().current_dir("/").process_group(0);
         let watchdog = shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
-        let watchdog =
-            watchdog.map_err(|error| io::Error::other(format!("/bin/sh must watch it: {error}")))?;
+        let watchdog = watchdog
+            .map_err(|error| io::Error::other(format!("cannot start /bin/sh as its watchdog: {error}")))?;
 
         let mut command = Command::new(&words[0]);
         command.args(&words[1..]).env("EGGS_FENCE", guard.number().to_string()).process_group(0);

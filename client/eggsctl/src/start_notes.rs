@@ -25,7 +25,7 @@ impl StartNote {
         if std::fs::read_to_string(&note).ok().as_ref() != Some(&text)
             && let Err(error) = std::fs::write(&note, text)
         {
-            tracing::warn!(%error, file = %note.display(), "cannot note an address");
+            tracing::warn!(%error, file = %note.display(), "cannot record an address");
         }
     }
 

@@ -121,7 +121,7 @@ mod tests {
 
     #[test]
     fn removal_that_may_lose_data_is_rejected() {
-        assert!(check_removal(&map(&[0, 0]), &[0xa0]).is_err(), "it can be read");
+        assert!(check_removal(&map(&[0, 0]), &[0xa0]).is_err(), "it is still readable");
         assert!(check_removal(&map(&[flags::LOST, 0]), &[0xa0]).is_ok());
         assert!(check_removal(&map(&[flags::LOST, flags::STALE]), &[0xa0, 0xa1]).is_err(), "two at once");
         assert!(

@@ -52,7 +52,7 @@ pub async fn end(client: &Client, consent: Consent) -> Result<Vec<String>> {
         map.backup_settings.as_ref().and_then(eggs_proto::pb::BackupSettings::unexpected_newer)
     {
         if !consent.discards_newer {
-            return Err(needs_consent(Doubt::NewerBackup(newer), "To give them up for good"));
+            return Err(needs_consent(Doubt::NewerBackup(newer), "To discard them permanently"));
         }
         client.change_backups(Change::DiscardNewer(newer.cut)).await?;
     }
@@ -74,7 +74,10 @@ async fn follow_clocks(client: &Client) -> Result<()> {
         let is_late = began.elapsed() >= FOLLOWED_WITHIN;
         match left {
             Some(doubt) if is_late => {
-                return Err(ClientError::Invalid(format!("the hosts have not followed yet: {doubt}")).into());
+                return Err(ClientError::Invalid(format!(
+                    "the hosts have not applied the change yet: {doubt}"
+                ))
+                .into());
             }
             Some(_) => tokio::time::sleep(POLL_INTERVAL).await,
             None => return Ok(()),

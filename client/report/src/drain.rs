@@ -95,7 +95,7 @@ impl BeforeRemoval {
         if !left.is_empty() {
             problems.push(left.to_string());
         } else if map.stores.iter().any(|store| store.host == host && store.alive && !store.draining) {
-            problems.push("it can get replicas".to_owned());
+            problems.push("it can still receive replicas".to_owned());
         }
         let states = emptying(map);
         let is_empty =
@@ -243,7 +243,7 @@ mod tests {
         assert_eq!(BeforeRemoval::of(&map, "nobody"), None);
         map.groups.clear();
         map.block_services[0].flags = flags::DECOMMISSIONED;
-        assert_eq!(what(&map).unwrap(), "it can get replicas; 1 disk is not drained");
+        assert_eq!(what(&map).unwrap(), "it can still receive replicas; 1 disk is not drained");
         map.stores.iter_mut().for_each(|store| store.draining = true);
         map.janitor.get_or_insert_default().tasks.push(pb::JanitorTask {
             kind: pb::JanitorTaskKind::JanitorTaskRepair as i32,

@@ -41,7 +41,7 @@ pub enum Error {
     #[error("{0}: several disks have this directory: give the id, or HOST:/DIRECTORY")]
     AmbiguousDisk(String),
     /// The disk is still readable, so it should be drained instead of removed.
-    #[error("{0}: it can be read")]
+    #[error("{0}: it is still readable")]
     DiskReadable(String),
     #[error(
         "{0} disks would be removed at the same time: files with less parity would be lost if one of them can come back"

@@ -218,7 +218,7 @@ fn missing(view: &View<'_>, goal: &Goal, place: &pb::GroupPlace) -> String {
     if let Some(&new) = new {
         let host = view.host(new);
         return match place.progress.iter().find(|progress| progress.store == new) {
-            _ if !view.is_alive(new) => format!("waits for {host}, which is down"),
+            _ if !view.is_alive(new) => format!("waiting for {host}, which is down"),
             Some(progress) if progress.snapshot_total > 0 => {
                 let percent = progress.snapshot_sent.saturating_mul(100) / progress.snapshot_total;
                 format!("{host} is receiving a snapshot, {percent} %")
@@ -235,7 +235,7 @@ fn missing(view: &View<'_>, goal: &Goal, place: &pb::GroupPlace) -> String {
         Some(leader) if leader.0 != place.leader => {
             format!("led by {}, will be led by {}", view.host(place.leader), view.host(leader.0))
         }
-        _ => "waits for its leader".to_owned(),
+        _ => "waiting for its leader".to_owned(),
     }
 }
 

@@ -377,7 +377,7 @@ impl Client {
                     format!("'{}' in {}", lock.name.escape_ascii(), InodeId(lock.directory))
                 };
                 let by = TransactionId(lock.transaction);
-                let message = format!("{what} is locked by transaction {by}, which is over");
+                let message = format!("{what} is locked by transaction {by}, which has ended");
                 ("stuck lock", format!("shard {shard}"), message)
             }
         }

@@ -247,7 +247,7 @@ impl CacheInner {
             self.errors.add(1);
             if !self.has_warned.swap(true, Ordering::Relaxed) {
                 let directory = self.files.root().display();
-                tracing::warn!(%directory, %error, "the cache fails; reads go to the cluster");
+                tracing::warn!(%directory, %error, "the cache is failing; reads go to the cluster");
             }
         }
         result.ok()
@@ -286,7 +286,10 @@ impl CacheInner {
                 if usage.used > usage.capacity {
                     self.prune(prune::PruneGoal::Tidy)?;
                 }
-                return Err(io::Error::new(io::ErrorKind::StorageFull, "there is no room for the cache"));
+                return Err(io::Error::new(
+                    io::ErrorKind::StorageFull,
+                    "there is no free space for the cache",
+                ));
             }
             if !ledger.is_counted() || usage.used + wanted > usage.capacity {
                 self.prune(prune::PruneGoal::SpaceFor(wanted))?;

@@ -38,7 +38,7 @@ impl Threads {
         &self,
         job: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        self.run(job).await.unwrap_or_else(|_| Err(io::Error::other("its disk does not keep up")))
+        self.run(job).await.unwrap_or_else(|_| Err(io::Error::other("its disk cannot keep up")))
     }
 
     fn start(&self) -> SyncSender<Job> {

@@ -191,7 +191,7 @@ impl HoldsDriver {
             }
             let left = || self.slowed.extend(deadline).left();
             if timeout(left(), progress).await.is_err() && left().is_zero() {
-                let tried = "the shards have not taken the queued changes".to_owned();
+                let tried = "the shards have not accepted the queued changes".to_owned();
                 return Err(ClientError::Unreachable { tried, after: deadline.elapsed() });
             }
         }

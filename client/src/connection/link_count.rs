@@ -58,7 +58,7 @@ impl ClientShared {
             }
         }
         for error in join_all(writes).await.into_iter().filter_map(Result::err) {
-            tracing::warn!(%error, "the number of names of a file may be wrong");
+            tracing::warn!(%error, "the link count of a file may be wrong");
         }
     }
 }

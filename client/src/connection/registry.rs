@@ -222,7 +222,7 @@ fn newer_feature(op: &registry_request::Op) -> Option<&'static str> {
         Op::SetLosses(_) => "choosing the number of losses",
         Op::ScrubDisks(_) => "scrubbing a single disk",
         Op::ChangeBackups(_) => "managing backups",
-        Op::Whoami(_) => "asking who you are",
+        Op::Whoami(_) => "looking up your identity",
         _ => return None,
     })
 }

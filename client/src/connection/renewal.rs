@@ -89,7 +89,7 @@ impl ClientShared {
         let Some((passes, login)) = self.passes.as_ref().zip(self.login()) else { return };
         let rejection = (!is_accepted && self.is_closed.load(Ordering::Relaxed)).then(|| {
             let file = passes.renewal.file.get().map(|file| format!(" in {}", file.display()));
-            format!("the login of {}{} has expired or was ended", login.name, file.unwrap_or_default())
+            format!("the login of {}{} has expired or was revoked", login.name, file.unwrap_or_default())
         });
         let was_accepted = passes.renewal.was_accepted.fetch_or(is_accepted, Ordering::Relaxed);
         passes.renewal.rejection.send_if_modified(|known| {

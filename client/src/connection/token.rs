@@ -43,7 +43,7 @@ pub(crate) fn read<M: PasteableToken>(text: &str) -> Result<M> {
         text.chars().filter(|letter| !letter.is_whitespace() && !AROUND.contains(letter)).collect();
     let name = M::NAME;
     let Some(digits) = word.strip_prefix(M::PREFIX) else {
-        let why = format!("this is not {name}: that begins with {}", M::PREFIX);
+        let why = format!("this is not {name}, which begins with {}", M::PREFIX);
         return Err(ClientError::Invalid(why));
     };
     let digits = match digits.split_once(M::PREFIX) {

@@ -346,10 +346,10 @@ async fn collect(
                 fetching.received(bytes.len());
                 pieces.push(bytes);
             }
-            Some(Part::Data(_)) => return unreachable("more bytes than asked for"),
+            Some(Part::Data(_)) => return unreachable("more bytes than requested"),
             // Ignore this CRC, which only covers the bytes as sent. The cells' own CRCs are a stronger check.
             Some(Part::Crc(_)) if total == length => return Ok(pieces),
-            Some(Part::Crc(_)) | None => return unreachable("fewer bytes than asked for"),
+            Some(Part::Crc(_)) | None => return unreachable("fewer bytes than requested"),
             Some(Part::Error(error)) => return Err(fetch_failure(&error)),
         }
     }

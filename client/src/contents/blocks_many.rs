@@ -93,7 +93,7 @@ impl ClientShared {
                 Err(why) if left.len() == blocks.len() => return Err(why),
                 // The blocks that are not in `left` already have their results, so only fail the rest.
                 Err(why) => {
-                    tracing::debug!(blocks = left.len(), %why, "no answer to what is left of a request of many blocks");
+                    tracing::debug!(blocks = left.len(), %why, "no reply to the remainder of a multi-block request");
                     let failed = |&n: &usize| results[n] = pb::ProvenBlock::default();
                     left.iter().for_each(failed);
                     return Ok(results);
@@ -313,7 +313,7 @@ impl ClientShared {
                 Ok(_) => answers.extend(places.iter().map(|&n| (n, Err("wrong number of results".into())))),
                 Err(why) => {
                     self.renew_soon(seen);
-                    tracing::debug!(blocks = places.len(), %why, "no answer to a request of many blocks");
+                    tracing::debug!(blocks = places.len(), %why, "no reply to a multi-block request");
                     answers.extend(places.iter().map(|&n| (n, Err(why.clone()))));
                 }
             }

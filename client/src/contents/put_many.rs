@@ -219,7 +219,7 @@ impl Directory {
             Ok(prepared) => prepared,
             // The batch cannot continue without a blocking thread.
             Err(error) => {
-                tracing::error!(%error, "files could not be coded");
+                tracing::error!(%error, "files could not be encoded");
                 return None;
             }
         };
@@ -348,7 +348,7 @@ impl Directory {
             match result {
                 Ok(proof) => machine.written(block.index, block.attempt, proof),
                 Err(NotWritten::Failed(why)) => {
-                    tracing::debug!(block = %block.block, block_service = %block.service, %why, "block not written with others");
+                    tracing::debug!(block = %block.block, block_service = %block.service, %why, "block not written in its batch");
                     again[at].push(block);
                 }
                 Err(NotWritten::Busy(why)) => {

@@ -426,7 +426,7 @@ impl ReaderState {
         let file = self.metadata.inode;
         self.resolver.reading.client.shared.tasks.spawn(async move {
             if let Err(error) = client.hold_files(&[file]).await {
-                tracing::debug!(%file, %error, "the file is not held, so it may be collected while it is read");
+                tracing::debug!(%file, %error, "cannot keep the file alive, so it may be collected while it is read");
             }
         });
     }

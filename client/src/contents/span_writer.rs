@@ -174,7 +174,7 @@ impl SpanWriter {
                 Some(WriteStep::Move { indexes, avoid }) => {
                     let result = self.replace(machine, &indexes, &avoid).await?;
                     if !is_refused(&result, ShardError::NoBlockServices) {
-                        tracing::debug!(file = %self.file, ?indexes, "a host is silent or slow; placing its blocks elsewhere");
+                        tracing::debug!(file = %self.file, ?indexes, "a host is unresponsive or slow; placing its blocks elsewhere");
                         race.has_moved(&avoid);
                         self.replaced(machine, result)?;
                     } else if let Some(other) = Box::pin(self.place_around(machine, encoded, &avoid)).await? {

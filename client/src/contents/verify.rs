@@ -86,8 +86,9 @@ impl Client {
             match checked {
                 Ok(Some(found)) if Some(found) != metadata.crc => {
                     let expected = metadata.crc.unwrap_or_default();
-                    let words =
-                        format!("the file's CRC is {expected:#010x}, that of its spans {found:#010x}");
+                    let words = format!(
+                        "the file's CRC is {expected:#010x}, but the CRC of its spans is {found:#010x}"
+                    );
                     verified.note(None, None, "crc", words);
                 }
                 Ok(_) => {}
@@ -143,7 +144,7 @@ impl Client {
             let known = verified.findings.len();
             self.verify_any_span(owner, &span, report, verified).await;
             for finding in verified.findings[known..].iter_mut().filter(|_| owner != file) {
-                finding.message += &format!(" (borrowed from inode {owner})");
+                finding.message += &format!(" (shared from inode {owner})");
             }
             verified.bytes = size.min(verified.bytes + u64::from(span.size));
             progress(verified.bytes);
@@ -167,7 +168,7 @@ impl Client {
             loans.borrowers.iter().map(|&borrower| InodeId(borrower).to_string()).collect::<Vec<_>>();
         names.extend(loans.more.then(|| "and more".to_owned()));
         if !names.is_empty() {
-            verified.lose("lost", format!("other files borrow from it: inode {}", names.join(", ")));
+            verified.lose("lost", format!("other files share its bytes: inode {}", names.join(", ")));
         }
     }
 
@@ -356,7 +357,7 @@ impl Verified {
         if damaged[n].replace(damage).is_none() {
             let (kind, words) = match damage {
                 Damage::Missing => ("missing", "the block service does not have it"),
-                Damage::Corrupt => ("corrupt", "it is not what was written"),
+                Damage::Corrupt => ("corrupt", "it differs from what was written"),
             };
             self.note(Some(span), Some((n, block)), kind, words.to_owned());
         }
@@ -383,7 +384,7 @@ impl Verified {
             }
             Wrong::Lost { stripe } => {
                 self.lost = true;
-                self.note(Some(span), None, "lost", format!("stripe {stripe}: too few blocks are right"));
+                self.note(Some(span), None, "lost", format!("stripe {stripe}: too few blocks are intact"));
             }
             Wrong::Span { found } => {
                 let words = format!("its bytes have the CRC {found:#010x}, not {:#010x}", span.crc);

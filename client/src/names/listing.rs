@@ -493,7 +493,7 @@ fn place(name: &Bytes, died_at: u64, newest_first: bool) -> (&Bytes, u64) {
 fn listed(entry: pb::Entry) -> Result<DetailedEntry> {
     let target = InodeId(entry.target);
     if target.is_null() || target.kind().is_none() {
-        return Err(ClientError::protocol("an entry leads to no inode"));
+        return Err(ClientError::protocol("an entry has no valid target inode"));
     }
     let metadata = entry.attributes.map(|attributes| Metadata::from_wire(target, attributes)).transpose()?;
     let pb::Entry { came_from, went_to, locked_by, ended_by, version, .. } = entry;

@@ -207,7 +207,11 @@ impl Client {
                 }
                 if first.directory == second.directory {
                     if expected.is_some() {
-                        self.wait_for_upgrade("exchange the names whatever they lead to", &what).await?;
+                        self.wait_for_upgrade(
+                            "exchange the names regardless of their current targets",
+                            &what,
+                        )
+                        .await?;
                     }
                     let (target, other_target) =
                         expected.map_or((0, 0), |_| (first.target().0, second.target().0));

@@ -81,7 +81,7 @@ impl Client {
             let refused = |reason| Err(ClientError::refused(Refusal::PermissionDenied, reason, what));
             if self.has_lifecycle_rule(&moved, leaving.parent).await? {
                 return refused(
-                    "a lifecycle rule of its bucket would go along; move the files in it, or remove the rule first",
+                    "a lifecycle rule of its bucket would move with it; move the files in it, or remove the rule first",
                 );
             }
             let own_ns = age_ns(Lifetime::Expire, moved.policies.as_ref());

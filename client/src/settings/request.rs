@@ -36,7 +36,7 @@ const PREFERRED_BUSY: Duration = Duration::from_secs(60);
 /// Maximum time to wait for a handover. Marking a large tree as an area takes a long time.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1800);
 
-const WITHOUT_JANITOR: &str = "while no janitor works";
+const WITHOUT_JANITOR: &str = "while no janitor is running";
 const UNTIL_UPGRADED: &str = "until all hosts have the new version";
 
 /// The errors that keep their kind when they are passed from the janitor to the user.
@@ -102,7 +102,7 @@ impl Handover {
     }
 
     fn impossible(&self, why: &str) -> ClientError {
-        let reason = format!("what is set on it, or below it, cannot go to another directory {why}");
+        let reason = format!("the settings on it, or below it, cannot be moved to another directory {why}");
         ClientError::refused(Refusal::Other, reason, self.what(b""))
     }
 

@@ -354,8 +354,7 @@ impl PurgeCheck<'_> {
             }
             SpareReason::Retention(_) => "retention keeps it",
             SpareReason::OldName(..) if published.is_some_and(|published| published.is_covered) => {
-                "`publish` has replaced it, and the retention of its former place keeps it; to remove it all the same, purge the \
-                 path that ends with .replaced-by-publish"
+                "`publish` has replaced it, and the retention of its former place keeps it; to remove it anyway, purge the path that ends with .replaced-by-publish"
             }
             SpareReason::OldName(..) if version.key_outside().is_some() => {
                 "it was moved here, and is still a version of its former key; purge it by its name, or a directory with both places"

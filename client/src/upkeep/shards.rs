@@ -220,7 +220,7 @@ pub(super) fn follows(after: InodeId, ids: impl Iterator<Item = u64>, more: bool
         last = id;
     }
     if more && last == after.0 {
-        return Err(ClientError::protocol("an empty page of files, and more to come"));
+        return Err(ClientError::protocol("a page of files is empty, but is not the last one"));
     }
     Ok(())
 }

@@ -96,7 +96,7 @@ impl Upkeep {
         eden.push(PreparedSpan::zeros(1)?, &mut spare).await?;
         let (_, stored) = eden.stat().await?;
         if Crc::new(stored.crc, stored.size) != eden.sum() {
-            return Err(ClientError::protocol("the shard has other contents than were written"));
+            return Err(ClientError::protocol("the shard's contents differ from what was written"));
         }
         Ok((layout, verified))
     }

@@ -343,7 +343,7 @@ impl Side {
                     Some(_) => self.page.push(entry),
                     None => run.tolerate(Error::refused(
                         path.join(&entry.name),
-                        "it was purged since, or has left your grants",
+                        "it has since been purged, or is no longer covered by your grants",
                     ))?,
                 }
             }

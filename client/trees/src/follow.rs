@@ -264,10 +264,10 @@ impl Follower {
     ) -> Result {
         let (snapshot, is_new) = replica.keep_state(at).await?;
         replica.remove_older_snapshots().await?;
-        record.note_problem("some files cannot be copied, and the follower's log names them").await?;
+        record.note_problem("some files cannot be copied; see the follower's log").await?;
         if is_new {
             let what = format!(
-                "snapshot {snapshot} lacks the files that were just named, and still has those that the source has removed"
+                "snapshot {snapshot} lacks the files listed above, and still contains files that were removed from the source"
             );
             OperationRun::new(&self.trees).report(Event::Skipped(&Error::refused(&replica.path, what)))?;
         }
@@ -294,7 +294,7 @@ impl Follower {
         {
             return Ok(());
         }
-        Err(Error::refused(&self.from, "the source has no files, so the copy stays as it is"))
+        Err(Error::refused(&self.from, "the source has no files, so the copy is left unchanged"))
     }
 
     /// Checks that the destination may be replaced, and records that the following changes are made by this

@@ -96,7 +96,7 @@ impl Trees {
         let _within = Internal(client).move_within(original, &above, &into).await.about(from)?;
         let (copy, began) = trees.copy_beside(from, original, to).await?;
         let removed = if !is_wanted() {
-            Err(Error::refused(from, "nobody waits for the move any more"))
+            Err(Error::refused(from, "the move was cancelled because its caller is no longer waiting"))
         } else if replaces {
             unless_missing(client.rmdir(to).await).about(to)
         } else {
@@ -213,8 +213,7 @@ impl Trees {
 
     /// Removes the original, whose copy was started at `began` and has taken over `settings`.
     async fn remove_original(&self, from: &ClusterPath, began: Time, settings: &BTreeSet<Setting>) -> Result {
-        const CHANGED: &str =
-            "the copy has its name and the settings, but this original was changed meanwhile, so it stays";
+        const CHANGED: &str = "the copy is in place with the settings, but this original was changed in the meantime, so it is kept";
         if !settings.contains(&Setting::Mount) && !settings.contains(&Setting::AccessKeyRoot) {
             self.check_unchanged(from, began..Time::ZERO, CHANGED).await?;
             return self.remove_all(from).await;

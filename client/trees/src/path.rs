@@ -37,7 +37,7 @@ impl ClusterPath {
         let mut bytes = Vec::with_capacity(typed.len());
         for name in typed.split(|&byte| byte == b'/').filter(|name| !name.is_empty() && *name != b".") {
             if name == b".." {
-                return Err("'..' cannot be used in a path in the cluster; write the path out".to_owned());
+                return Err("'..' cannot be used in a path in the cluster; give the full path".to_owned());
             }
             // Leave overlong names for the cluster to refuse (exit code 1), because they are not usage
             // errors.

@@ -116,7 +116,7 @@ fn lifetime_ns(word: Lifetime, text: &str) -> Result<u64, String> {
     let time = parse_duration(text).map_err(|_| wrong())?;
     if word == Lifetime::Expire && time.is_zero() {
         // Users may mistake 0 for "off".
-        return Err("expire: 0 would delete every file at once; use never, or a time".to_owned());
+        return Err("expire: 0 would delete every file immediately; use never, or a time".to_owned());
     }
     let ns = u64::try_from(time.as_nanos()).unwrap_or(ALL_TIME);
     let mut kept = Kept::default();

@@ -375,8 +375,8 @@ impl PurgeTree {
         }
         if deaths.is_empty() && living.is_none() && anchor.is_none() {
             let reason = match self.until {
-                None => "nothing to purge: nothing of that name was deleted",
-                Some(_) => "nothing to purge: nothing of that name was deleted before then",
+                None => "nothing to purge: no entry with that name was deleted",
+                Some(_) => "nothing to purge: no entry with that name was deleted before then",
             };
             return Err(Error::refused(path, reason));
         }

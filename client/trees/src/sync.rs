@@ -130,7 +130,7 @@ pub(crate) struct Remote<'a> {
 /// different inodes.
 pub(crate) fn check_other_cluster(source: &Client, destination: &Client) -> Result {
     if source.cluster_id() == destination.cluster_id() {
-        Err(Error::invalid("the login of the source is for the cluster of the destination"))
+        Err(Error::invalid("the source's login is for the same cluster as the destination"))
     } else {
         Ok(())
     }

@@ -43,7 +43,7 @@ impl Awaited {
     pub fn in_progress(self) -> pb::Error {
         match self {
             Awaited::Move(TransactionId(id)) => CrossdirError::InProgress
-                .with(format_args!("transaction {id} moves the name, and waits for a shard")),
+                .with(format_args!("transaction {id} is moving the name and is waiting for a shard")),
             Awaited::Answer(TransactionId(id)) => {
                 CrossdirError::InProgress.with(format_args!("transaction {id}"))
             }

@@ -81,7 +81,7 @@ impl Received<pb::shard_reply::Result> {
     fn and_then<R>(self, take: impl FnOnce(pb::shard_reply::Result) -> Option<R>) -> Received<R> {
         match self {
             Received::Answer(answer) => take(answer)
-                .map_or_else(|| Received::Lost("it answered something else".to_owned()), Received::Answer),
+                .map_or_else(|| Received::Lost("unexpected reply type".to_owned()), Received::Answer),
             Received::Refused(error) => Received::Refused(error),
             Received::Lost(why) => Received::Lost(why),
         }
@@ -329,12 +329,12 @@ impl Driver {
     /// in total.
     pub fn admit(&self, begin: &pb::BeginTransaction) -> Result<(), pb::Error> {
         if self.running.len() >= RUNNING_MAX || self.ended.len() >= ENDED_MAX {
-            return Err(CrossdirError::Busy.with("too many directory operations are on their way"));
+            return Err(CrossdirError::Busy.with("too many directory operations are in progress"));
         }
         let steps = steps_of(TransactionId(0), begin).ok_or_else(|| CrossdirError::Malformed.bare())?;
         let crowded = !steps.owned().is_empty() && self.moves.waiting() >= WAITING_MOVES_MAX;
         if crowded || self.locks.longest_queue(&steps.locks()) >= QUEUE_MAX {
-            return Err(CrossdirError::Busy.with("too many operations wait for the same directory"));
+            return Err(CrossdirError::Busy.with("too many operations are waiting for the same directory"));
         }
         Ok(())
     }
@@ -643,9 +643,9 @@ impl RunningTransaction {
     fn describe(&self) -> String {
         match &self.phase {
             TransactionPhase::Queued => "waiting for another operation on the same directory".to_owned(),
-            TransactionPhase::Blocked => "waiting for moves of directories above or below".to_owned(),
-            TransactionPhase::Clearing { .. } => "recording that it may go on".to_owned(),
-            TransactionPhase::Over { .. } => "recording the end".to_owned(),
+            TransactionPhase::Blocked => "waiting for moves of ancestor or descendant directories".to_owned(),
+            TransactionPhase::Clearing { .. } => "recording permission to proceed".to_owned(),
+            TransactionPhase::Over { .. } => "recording completion".to_owned(),
             TransactionPhase::Asking(asking) => {
                 let shard = match &asking.request {
                     StepRequest::Write(shard, _) => *shard,

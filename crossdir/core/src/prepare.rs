@@ -48,7 +48,8 @@ pub fn prepare<T: Table + ?Sized>(
     shard: Option<ShardId>,
 ) -> Result<pb::CrossdirCommand, pb::Error> {
     let view: &dyn Table = &ByRef(view);
-    let chosen = || shard.ok_or_else(|| CrossdirError::Busy.with("no shard is alive to take a directory"));
+    let chosen =
+        || shard.ok_or_else(|| CrossdirError::Busy.with("no live shard is available for a new directory"));
     let (op, shard) = match op {
         Op::Mkdir(mkdir) => (Intent::Mkdir(checked_mkdir(mkdir)?), chosen()?),
         Op::Rmdir(rmdir) => {
@@ -117,8 +118,9 @@ fn check_level(op: &Intent, level: u32) -> Result<(), pb::Error> {
                 .with("replacing a directory must wait until all hosts have the new version"))
         }
         _ if level >= LEVEL_PAST => Ok(()),
-        Intent::Mkdir(pb::Mkdir { more: Some(_), .. }) => Err(CrossdirError::UnsupportedVersion
-            .with("more attributes of a new directory must wait until all hosts have the new version")),
+        Intent::Mkdir(pb::Mkdir { more: Some(_), .. }) => Err(CrossdirError::UnsupportedVersion.with(
+            "setting additional attributes on a new directory must wait until all hosts have the new version",
+        )),
         Intent::PurgeInode(pb::PurgeInode { removal: Some(_), .. }) => Err(CrossdirError::UnsupportedVersion
             .with("a purge that spares snapshots must wait until all hosts have the new version")),
         _ => Ok(()),
@@ -145,11 +147,12 @@ fn checked_mkdir(op: &pb::Mkdir) -> Result<pb::Mkdir, pb::Error> {
 fn check_mkdir_path(op: &pb::MkdirPath) -> Result<(), pb::Error> {
     check_directory(op.parent, "parent")?;
     if op.names.is_empty() {
-        return Err(CrossdirError::Malformed.with("no directory to make"));
+        return Err(CrossdirError::Malformed.with("no directory to create"));
     }
     if op.names.len() > MKDIR_NAMES_MAX {
         let count = op.names.len();
-        let what = format_args!("{count} directories to make at once, at most {MKDIR_NAMES_MAX}");
+        let what =
+            format_args!("{count} directories to create in one request, the maximum is {MKDIR_NAMES_MAX}");
         return Err(CrossdirError::TooDeep.with(what));
     }
     // The driver keeps unfinished requests in memory, and there can be many.

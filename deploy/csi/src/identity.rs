@@ -25,7 +25,7 @@ fn driver_name(text: &str) -> Result<String, String> {
     if is_valid && text.len() <= DRIVER_NAME_BYTES_MAX {
         return Ok(text.to_owned());
     }
-    Err(format!("use up to {DRIVER_NAME_BYTES_MAX} small letters and digits, with . and - between them"))
+    Err(format!("use up to {DRIVER_NAME_BYTES_MAX} lowercase letters and digits, with . and - between them"))
 }
 
 /// Returns the routes of the identity service. A probe always succeeds, because restarting the driver would

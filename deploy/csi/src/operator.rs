@@ -218,7 +218,7 @@ impl VolumeCommand {
 fn check_id(id: &str, prefix: &str) -> anyhow::Result<()> {
     anyhow::ensure!(
         id.starts_with(prefix),
-        "{id} is not the id of something that the driver has made: those begin with {prefix}"
+        "{id} is not an id created by the driver: those begin with {prefix}"
     );
     Ok(())
 }
@@ -249,7 +249,7 @@ impl NewVolume {
     /// none would delete it.
     fn persistent_volume(&self, driver: &str, volume: &pb::Volume) -> anyhow::Result<Value> {
         let secret = volume.volume_context.get(SECRET).and_then(|place| place.split_once('/'));
-        let (namespace, secret) = secret.context("the controller has named no Secret")?;
+        let (namespace, secret) = secret.context("the controller did not return a Secret name")?;
         let storage =
             if volume.capacity_bytes == 0 { NO_QUOTA.to_owned() } else { volume.capacity_bytes.to_string() };
         let mut spec = json!({

@@ -71,7 +71,7 @@ impl VolumeAccess<'_> {
             None => return Err(Status::invalid_argument("the volume capability has no access type")),
         };
         if !["", FILE_SYSTEM].contains(&mount.fs_type.as_str()) {
-            let why = format!("a volume cannot be formatted as {:?}: leave fsType out", mount.fs_type);
+            let why = format!("a volume cannot be formatted as {:?}: omit fsType", mount.fs_type);
             return Err(Status::invalid_argument(why));
         }
         let is_read_only = match capability.access_mode.as_ref().map(AccessMode::mode) {

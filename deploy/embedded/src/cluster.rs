@@ -238,7 +238,7 @@ impl Cluster {
         self.common.layout.learn_new_disks()?;
         let layout = &self.common.layout;
         if layout.has_foreign_disks() {
-            let silent = || StartError::NotReady { what: "the registry does not answer".to_owned() };
+            let silent = || StartError::NotReady { what: "the registry is not responding".to_owned() };
             layout.refuse_unlisted(&self.map(READY_MAX).await.ok_or_else(silent)?)?;
         }
         let written = layout.manifest(BTreeSet::new()).write(&layout.data);
@@ -467,7 +467,7 @@ fn check(config: &Config, more: &More) -> Result<(), StartError> {
     }
     if let (Some(count), Some(disk)) = (config.disks, more.disks.first()) {
         let why = format!(
-            "--disk does not go with --disks {count}, which makes folders in the data directory: give only one of them"
+            "--disk cannot be combined with --disks {count}, which creates folders in the data directory: use only one of them"
         );
         return Err(refused(&disk.path, why));
     }

@@ -17,32 +17,31 @@ pub enum StartError {
     #[error(transparent)]
     Bind(#[from] server::BindError),
     #[error(
-        "listening on {0}: --advertise HOST is needed, the name or address that others reach this machine at"
+        "listening on {0}: --advertise HOST is required, with the name or address at which others reach this machine"
     )]
     Unspecified(SocketAddr),
-    #[error("cannot listen on {address}: {hosts} hosts need as many ports in a row")]
+    #[error("cannot listen on {address}: {hosts} hosts need that many consecutive ports")]
     Ports { address: SocketAddr, hosts: u32 },
     #[error(transparent)]
     Directory(#[from] DirectoryError),
     #[error("{}: {error}", path.display())]
     Io { path: PathBuf, error: io::Error },
     #[error(
-        "{} is missing: bring the cluster back with `eggsctl restore`, or start with another --data directory", .0.display()
+        "{} is missing: recover the cluster with `eggsctl restore`, or start with another --data directory", .0.display()
     )]
     PartMissing(PathBuf),
     #[error(
-        "{} is a copy of {}: two replicas of one name would contradict each other. Empty one of them, and it is filled \
-         again from the others",
+        "{} is a copy of {}: two replicas with the same identity would conflict. Empty one of them, and it will be rebuilt from the others",
         path.display(), original.display()
     )]
     Copy { path: PathBuf, original: PathBuf },
     #[error("--disks {asked}: a cluster in one process has 1 to {DISKS_MAX} disks")]
     DiskCount { asked: usize },
-    #[error("--disks {asked}: the cluster in {} has {held} disks, and none can be taken away like this", path.display())]
+    #[error("--disks {asked}: the cluster in {} has {held} disks, and disks cannot be removed this way", path.display())]
     FewerDisks { path: PathBuf, held: usize, asked: usize },
-    #[error("--replicas {0}: 1, 3 or 5")]
+    #[error("--replicas {0}: must be 1, 3 or 5")]
     ReplicaCount(u32),
-    #[error("--replicas {asked}: the cluster in {} has {held}, and that does not change; choose another --data directory", path.display())]
+    #[error("--replicas {asked}: the cluster in {} has {held}, which cannot be changed; choose another --data directory", path.display())]
     OtherReplicas { path: PathBuf, held: u32, asked: u32 },
     #[error("secret: {0}")]
     Secret(#[from] eggs_daemon::secret::SecretError),
@@ -62,7 +61,7 @@ pub enum StartError {
     Registry(#[from] RegistryCallError),
     #[error("not ready after {seconds} s: {what}", seconds = READY_MAX.as_secs())]
     NotReady { what: String },
-    #[error("a part of the cluster ended: {0}")]
+    #[error("a part of the cluster stopped: {0}")]
     Ended(String),
 }
 

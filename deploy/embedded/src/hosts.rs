@@ -82,7 +82,7 @@ impl Hosts {
         let is_closed = is_local && peer_user::is_known();
         if is_local && !is_closed {
             tracing::warn!(
-                "the kernel does not say who connects, so the new cluster answers every user of this machine"
+                "the kernel cannot identify connecting users, so the new cluster serves every user of this machine"
             );
         }
         is_closed

@@ -22,17 +22,16 @@ const ANSWER_MAX: Duration = Duration::from_secs(3);
 /// The reason why a host's data cannot be read or changed. Each message is one line.
 #[derive(Debug, thiserror::Error)]
 pub enum LastHostError {
-    #[error("there is no shuckle, shard or crossdir directory here: the data of one host is expected")]
+    #[error("no shuckle, shard or crossdir directory found: expected the data of one host")]
     NoHost,
-    #[error("it has the data of several hosts: name the directory of one, {}", .0.display())]
+    #[error("it contains the data of several hosts: specify the directory of one, such as {}", .0.display())]
     Hosts(PathBuf),
     #[error("it belongs to another user: run this with `sudo -u '#{0}'`")]
     OtherOwner(u32),
     #[error("unknown host; the other hosts of the cluster are {}", known.join(", "))]
     UnknownHost { host: String, known: Vec<String> },
     #[error(
-        "it answers at {address}, so it is not lost: there would be two clusters that contradict each other. If its data is gone, \
-         stop its services first"
+        "it answers at {address}, so it is not lost: continuing would create two conflicting clusters. If its data is gone, stop its services first"
     )]
     NotLost { host: String, address: String },
     #[error(transparent)]

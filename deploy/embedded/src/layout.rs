@@ -250,7 +250,7 @@ impl ClusterLayout {
         }
         let secret = self.data.join("secret");
         if self.complete && !secret.exists() {
-            let why = "it is missing: copy it back, or make a new one, which ends all logins (docs/operate/access.md#a-new-secret)";
+            let why = "it is missing: copy it back, or create a new one, which invalidates all logins (docs/operate/access.md#a-new-secret)";
             return Err(refused(&secret, why));
         }
         Ok(())

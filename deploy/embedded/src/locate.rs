@@ -46,7 +46,7 @@ pub(crate) fn leave_notes(disks: &[PathBuf], data: &Path) {
         if std::fs::read(&note).ok().as_ref() != Some(&text)
             && let Err(error) = std::fs::write(&note, &text)
         {
-            tracing::warn!(%error, file = %note.display(), "cannot note where the data directory is");
+            tracing::warn!(%error, file = %note.display(), "cannot record the location of the data directory");
         }
     });
 }

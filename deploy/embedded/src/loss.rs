@@ -22,7 +22,7 @@ const RESTORING: &str = "restoring";
 /// `given` ones.
 pub(crate) fn check(data: &Path, given: &[PathBuf]) -> Result<(), StartError> {
     if data.join(RESTORING).is_dir() {
-        let why = "a restore into this directory has not finished: run the same `eggsctl restore` again, or wait if it still runs";
+        let why = "a restore into this directory has not finished: run the same `eggsctl restore` again, or wait if it is still running";
         return Err(refused(data, why));
     }
     let manifest = copies::manifest(data);
@@ -158,7 +158,7 @@ fn without_metadata(data: &Path, lost: &Lost, sites: &[Site]) -> StartError {
     };
     let has_backup = sites.iter().filter_map(Site::disk).any(|disk| disk.has_backup);
     let how = if has_backup {
-        "Else restore it from the backup on the disks"
+        "Otherwise, restore it from the backup on the disks"
     } else {
         "These disks have no backup of it, so add the cluster's other disks, or name its bucket instead, and restore it"
     };
@@ -167,8 +167,7 @@ fn without_metadata(data: &Path, lost: &Lost, sites: &[Site]) -> StartError {
     let what = &lost.what;
     let first = lost.left.iter().map(aside).collect::<String>();
     let why = format!(
-        "the disks belong to a cluster whose metadata is not here: {what}. No new cluster was created. If the metadata is only \
-         not mounted, or elsewhere, start with it.{of_others} {how}: {first}eggsctl restore {paths} --data {}",
+        "the disks belong to a cluster whose metadata is not here: {what}. No new cluster was created. If the metadata is just unmounted or in another location, start with it.{of_others} {how}: {first}eggsctl restore {paths} --data {}",
         word(data)
     );
     refused(data, why)

@@ -130,16 +130,16 @@ impl Manifest {
     /// Parses a manifest. The error is a human-readable message.
     pub(crate) fn parse(bytes: &[u8]) -> Result<Manifest, String> {
         if let Some(format) = newer_format(bytes) {
-            return Err(format!("format {format} is newer than this build knows ({FORMAT_NAMED})"));
+            return Err(format!("format {format} is newer than this build supports ({FORMAT_NAMED})"));
         }
         let text = std::str::from_utf8(bytes).map_err(|_| "it is not text".to_owned())?;
         let manifest: Manifest = toml::from_str(text).map_err(|error| error.message().replace('\n', " "))?;
         match manifest {
             Manifest { hosts, replicas, .. } if hosts != replicas || !REPLICAS.contains(&replicas) => {
-                Err(format!("{hosts} hosts with {replicas} replicas are not 1, 3 or 5"))
+                Err(format!("{hosts} hosts with {replicas} replicas: expected 1, 3 or 5 of each"))
             }
             Manifest { disks, .. } if disks == 0 || disks > DISKS_MAX => {
-                Err(format!("{disks} disks are not 1 to {DISKS_MAX}"))
+                Err(format!("{disks} disks: expected 1 to {DISKS_MAX}"))
             }
             manifest if !manifest.has_all_rows() => Err("its list of disks is damaged".to_owned()),
             manifest => Ok(manifest),

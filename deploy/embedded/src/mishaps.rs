@@ -89,9 +89,7 @@ pub(crate) fn refuse_older(layout: &ClusterLayout, cluster: ClusterId) -> Result
         return Ok(());
     }
     let why = format!(
-        "its metadata is older than its disks, whose backup of {} has later changes. It was not started. If this is an old copy, \
-         start the newer directory. To give up those changes, move the directories `backup` off the disks. Else restore that \
-         backup: eggsctl restore {} --data {}",
+        "its metadata is older than its disks, whose backup of {} has later changes. It was not started. If this is an old copy, start the newer directory. To discard those changes, move the `backup` directories off the disks. Otherwise, restore that backup: eggsctl restore {} --data {}",
         utc_minute(Time(newest.cut)),
         disks.iter().map(|disk| word(disk)).collect::<Vec<_>>().join(" "),
         word(&layout.data)

@@ -40,7 +40,7 @@ impl FromStr for DiskPath {
 
     fn from_str(text: &str) -> Result<DiskPath, String> {
         if text.is_empty() {
-            return Err("a directory is expected, as in /mnt/a or /mnt/a:HDD".to_owned());
+            return Err("expected a directory, such as /mnt/a or /mnt/a:HDD".to_owned());
         }
         let has_class = text.rsplit('/').next().is_some_and(|name| name.contains(':'));
         if has_class && !Path::new(text).is_dir() {
@@ -293,7 +293,7 @@ fn check_given(given: &Given, earlier: &[Given]) -> Result<(), StartError> {
     match (site.disk(), given.class) {
         (Some(disk), Some(class)) if class != disk.class => {
             let why =
-                format!("it was formatted as {}, and that does not change", class_name(disk.class.into()));
+                format!("it was formatted as {}, which cannot be changed", class_name(disk.class.into()));
             Err(refused(&site.path, why))
         }
         _ => Ok(()),
@@ -305,7 +305,7 @@ fn overlap(one: &Site, other: &Site) -> bool {
 }
 
 fn not_mounted(mount: &str) -> String {
-    format!("its file system was mounted at {mount}, and is not any more")
+    format!("its file system was mounted at {mount}, but is no longer mounted")
 }
 
 fn is_nested(site: &Site, other: &Site) -> StartError {

@@ -35,7 +35,7 @@ impl ClusterLayout {
         if layout.is_read_only && !(more.disks.is_empty() && more.replaced.is_empty()) {
             return Err(refused(
                 data,
-                "a read-only restore has the disks that it was given, and takes no others",
+                "a read-only restore keeps the disks that it was given, and accepts no others",
             ));
         }
         if more.disks.is_empty() {
@@ -63,7 +63,7 @@ impl ClusterLayout {
             return Err(StartError::FewerDisks { path: self.data.clone(), held, asked: self.disks });
         }
         if self.disks > held && !self.named.is_empty() {
-            let why = "its disks were named with --disk PATH, so add others in that way: --disks would make folders here";
+            let why = "its disks were named with --disk PATH, so add more the same way: --disks would create folders here";
             return Err(refused(&self.data, why));
         }
         if !self.complete && self.has_served_without_folders() {

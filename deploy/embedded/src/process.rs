@@ -73,7 +73,7 @@ impl Running {
         let mut text = String::new();
         (&mut file).take(32).read_to_string(&mut text)?;
         let pid = text.trim().parse().ok().filter(|&pid: &i32| pid > 1);
-        let pid = pid.ok_or_else(|| io::Error::other(format!("{PID_FILE} holds no process id")))?;
+        let pid = pid.ok_or_else(|| io::Error::other(format!("{PID_FILE} does not contain a process id")))?;
         let running = Running { pid, file };
         Ok(if running.is_gone()? { None } else { Some(running) })
     }

@@ -39,7 +39,7 @@ fn write(mut layout: ClusterLayout, cluster: ClusterId, disks: &[PathBuf]) -> Re
     let folders = (0..DISKS_MAX).map(|n| resolve(&layout.place(n)).1).collect::<Vec<_>>();
     let mut others = Vec::new();
     for site in survey(&disks.iter().map(|disk| absolute(disk)).collect::<Vec<_>>()) {
-        let disk = site.disk().ok_or_else(|| refused(&site.path, "it is not a disk of EggsFS"))?;
+        let disk = site.disk().ok_or_else(|| refused(&site.path, "it is not an EggsFS disk"))?;
         // A disk in a default folder keeps its number. The next start treats gaps like any other lost disk.
         match folders.iter().position(|folder| *folder == site.real) {
             Some(n) => layout.disks = layout.disks.max(n + 1),

@@ -72,7 +72,7 @@ impl Site {
     }
 
     fn silent(path: &Path) -> Site {
-        let found = SiteContents::Unusable("it does not answer".to_owned());
+        let found = SiteContents::Unusable("it is not responding".to_owned());
         Site { path: path.to_owned(), real: path.to_owned(), mount: String::new(), is_writable: false, found }
     }
 }

@@ -37,9 +37,9 @@ impl FromStr for Disk {
         {
             Ok(Disk { path, class: spec.storage_class })
         } else if path.starts_with("eggs-invite") {
-            Err("the line of the invitation goes before --disk".to_owned())
+            Err("the invitation must come before --disk".to_owned())
         } else {
-            Err("an absolute path is expected, as in /disks/0 or /disks/0:HDD".to_owned())
+            Err("expected an absolute path, such as /disks/0 or /disks/0:HDD".to_owned())
         }
     }
 }
@@ -244,7 +244,7 @@ impl Setup<'_> {
             if is_careful && old.flags & flags::DECOMMISSIONED == 0 {
                 if old.flags & flags::LOST == 0 {
                     return Err(Error::Refused(format!(
-                        "{} is not reported as lost: start its service, or give --yes",
+                        "{} is not reported as lost: start its service, or pass --yes",
                         old.path
                     )));
                 }
@@ -322,7 +322,7 @@ impl Setup<'_> {
             map.block_services
                 .iter()
                 .find(is_served)
-                .map(|info| format!("waiting until {} is let go", info.path))
+                .map(|info| format!("waiting until {} is no longer served", info.path))
         })
         .await?;
         client.forget_block_services(ids).await?;

@@ -67,7 +67,7 @@ impl Host {
         Disk::check_apart(&self.disks)?;
         let name = HostArgs { host: self.name.clone() }.name().map_err(Error::Refused)?;
         let host = self.advertise.clone().map_or_else(|| machine::address(&name, others), Ok)?;
-        let wrong = |_| Error::Refused(format!("{host}: a name or an address without a port is expected"));
+        let wrong = |_| Error::Refused(format!("{host}: expected a name or an address without a port"));
         let address =
             advertised_address(&format!("{host}:{}", HostService::Shuckle.port())).map_err(wrong)?;
         // A host that is not the first of its list never founds a cluster.
@@ -207,7 +207,7 @@ impl Setup<'_> {
         if !machine::has_data() && is_known(&map, &services.name) && !is_awaited(&map, &services.name) {
             let name = &services.name;
             return Err(Error::Refused(format!(
-                "the cluster has a host {name}: give this one another --name, or run `eggsctl host replace {name}` with the same line"
+                "the cluster already has a host {name}: give this one another --name, or run `eggsctl host replace {name}` with the same invitation"
             )));
         }
         Plan::of(&services.all, &host.disks)?.apply(false)?;
@@ -224,7 +224,7 @@ impl Setup<'_> {
         let name = services.name.clone();
         if !is_known(&map, &name) {
             return Err(Error::Refused(format!(
-                "the cluster has no host {name}: `eggsctl host join` with the same line adds one"
+                "the cluster has no host {name}: `eggsctl host join` with the same invitation adds one"
             )));
         }
         let is_ours = |address: &String| {
@@ -234,7 +234,7 @@ impl Setup<'_> {
         let is_there = |store: &pb::StoreInfo| store.alive && store.host == name && !is_ours(&store.address);
         if map.stores.iter().any(is_there) {
             return Err(Error::Refused(format!(
-                "{name} still runs: stop its services, and run this command again"
+                "{name} is still running: stop its services, and run this command again"
             )));
         }
         let lost = |map: &pb::ClusterMapReply| {
@@ -319,7 +319,7 @@ impl Setup<'_> {
             (stores < STORES)
                 .then(|| format!("{stores} of {STORES} metadata services have registered"))
                 .or_else(|| Disk::missing(&host.disks, &name, map))
-                .or_else(|| (!is_served).then(|| "replicas are being made".to_owned()))
+                .or_else(|| (!is_served).then(|| "replicas are being created".to_owned()))
         };
         let map = self.until(client, missing).await?;
         readdress_login(client, old_address.as_deref(), &address)?;

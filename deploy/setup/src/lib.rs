@@ -41,7 +41,7 @@ pub enum Error {
     Cluster(#[from] eggs_client::ClientError),
     #[error(transparent)]
     Wait(#[from] eggs_report::Error),
-    #[error("{0}. `journalctl -u 'eggs-*'` may say why; run this command again to go on")]
+    #[error("{0}. `journalctl -u 'eggs-*'` may say why; run this command again to continue")]
     NotStarted(String),
 }
 

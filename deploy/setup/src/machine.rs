@@ -29,10 +29,12 @@ pub(crate) fn run<A: AsRef<OsStr>>(program: &str, arguments: impl IntoIterator<I
 /// Refuses a machine on which the services cannot be set up, before anything is changed.
 pub(crate) fn check() -> Result {
     if !rustix::process::geteuid().is_root() {
-        return Err(Error::Refused("this needs root; --dry-run shows what it would write".to_owned()));
+        return Err(Error::Refused(
+            "this command needs root; --dry-run shows what it would write".to_owned(),
+        ));
     }
     if !Path::new("/run/systemd/system").exists() {
-        let why = "systemd does not run here: start eggs-host yourself, with the settings that --one-process --dry-run shows";
+        let why = "systemd is not running here: start eggs-host yourself, with the settings that --one-process --dry-run shows";
         return Err(Error::Refused(why.to_owned()));
     }
     Ok(())
@@ -165,7 +167,7 @@ pub(crate) fn address(name: &str, others: &[String]) -> Result<String> {
         Some(IpAddr::V4(ip)) => Ok(ip.to_string()),
         Some(IpAddr::V6(ip)) => Ok(format!("[{ip}]")),
         None => Err(Error::Refused(
-            "--advertise ADDRESS is needed: the name or address at which others reach this host".to_owned(),
+            "--advertise ADDRESS is required: the name or address at which others reach this host".to_owned(),
         )),
     }
 }

@@ -50,7 +50,7 @@ pub(crate) async fn answer(State(state): State<Arc<CacheServerState>>, request: 
         }
         _ => Err(CacheApiError(
             StatusCode::METHOD_NOT_ALLOWED,
-            "the methods are GET, HEAD, PUT and DELETE".to_owned(),
+            "the allowed methods are GET, HEAD, PUT and DELETE".to_owned(),
         )),
     }
 }

@@ -140,7 +140,7 @@ impl CacheServerState {
         if std::mem::replace(&mut *self.is_registered.lock(), listed.is_ok())
             && let Err(error) = &listed
         {
-            tracing::warn!(%error, "the registry does not answer");
+            tracing::warn!(%error, "the registry is not responding");
         }
         metrics::gauge!("eggs_cache_registered").set(f64::from(u8::from(listed.is_ok())));
         let listed = listed?;

@@ -81,7 +81,7 @@ impl Sessions {
         let found = self.links.lock().0.remove(&hash(link));
         found.and_then(|held| held.valid_pass(gate, now)).ok_or_else(|| {
             ApiErrorCode::Login
-                .with("this link was used, or is too old: `eggsctl dashboard` prints a new one")
+                .with("this link has already been used or has expired: `eggsctl dashboard` prints a new one")
         })
     }
 

@@ -348,7 +348,7 @@ async fn stage_directory(mountpoint: &Path, options: &Options) -> io::Result<Pat
     let prepared = blocking(move || prepare_stage(&directory, &place));
     match tokio::time::timeout(options.grace / 2, prepared).await.unwrap_or_else(|late| Err(late.into())) {
         Err(error) if is_disk_error(&error) => {
-            tracing::warn!(%error, "the disk of --cache-dir fails; mounting without it");
+            tracing::warn!(%error, "the disk of --cache-dir is failing; mounting without it");
             std::path::absolute(&options.stage.directory)
         }
         prepared => prepared,

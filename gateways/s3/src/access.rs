@@ -32,7 +32,7 @@ pub async fn permitted(callers: &Callers, id: &str, operation: Operation) -> S3R
         caller = callers.caller(id, VERY_FRESH).await?;
     }
     if !may(&caller) {
-        return Err(with_code("AccessDenied", format!("this key has no right to {}", operation.name)));
+        return Err(with_code("AccessDenied", format!("this key is not allowed to {}", operation.name)));
     }
     Ok(caller)
 }
@@ -52,7 +52,7 @@ impl S3Access for GatewayAccessCheck {
             return Err(s3_error!(AccessDenied, "a snapshot cannot be changed"));
         }
         if id == ANONYMOUS && operation.lists() && !self.anonymous_lists {
-            return Err(s3_error!(AccessDenied, "this gateway lists only for signed requests"));
+            return Err(s3_error!(AccessDenied, "this gateway allows listing only for signed requests"));
         }
         let caller = permitted(&self.callers, &id, operation).await?;
         if let (Some(page), Some(bucket)) = (&exchange.page, bucket) {

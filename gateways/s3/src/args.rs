@@ -119,7 +119,7 @@ fn region(text: &str) -> Result<String, String> {
     let is_region = s3s::region::Region::new(text.into()).is_ok();
     is_region
         .then(|| text.to_owned())
-        .ok_or_else(|| "a region has small letters, digits and dashes".to_owned())
+        .ok_or_else(|| "a region may contain only lowercase letters, digits and dashes".to_owned())
 }
 
 #[cfg(test)]

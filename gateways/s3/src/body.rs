@@ -81,7 +81,7 @@ impl Body for Guarded {
             Ok(Some(bytes)) => return Poll::Ready(Some(Ok(Frame::data(bytes)))),
             ended => ended.map(drop),
         };
-        let failure = outcome.is_err().then(|| Err("the body has failed".into()));
+        let failure = outcome.is_err().then(|| Err("reading the body failed".into()));
         self.outcome.lock().get_or_insert(outcome);
         Poll::Ready(failure)
     }

@@ -42,7 +42,7 @@ pub fn failed(error: ClientError) -> S3Error {
         return if error.is_unreachable() {
             with_code("ServiceUnavailable", "the cluster does not answer".to_owned())
         } else {
-            with_code("InternalError", "the gateway's log has the reason".to_owned())
+            with_code("InternalError", "see the gateway's log for the cause".to_owned())
         };
     };
     if error.is_full() {
@@ -74,12 +74,12 @@ pub fn damaged(error: StdError) -> S3Error {
     match error.to_string() {
         text if text.contains("Sha256Mismatch") => with_code(
             "XAmzContentSHA256Mismatch",
-            "the body does not have its x-amz-content-sha256".to_owned(),
+            "the body does not match its x-amz-content-sha256".to_owned(),
         ),
         text if text.contains("SignatureMismatch") => {
             s3_error!(SignatureDoesNotMatch, "a chunk has a wrong signature")
         }
-        _ => s3_error!(IncompleteBody, "the body is cut, or not in aws-chunked"),
+        _ => s3_error!(IncompleteBody, "the body is truncated, or not valid aws-chunked encoding"),
     }
 }
 
@@ -105,7 +105,7 @@ impl<T> InS3<T> for eggs_transfer::Result<T> {
     fn s3(self) -> Result<T, S3Error> {
         self.map_err(|error| match error {
             TransferError::Busy => s3_error!(SlowDown, "the gateway has no memory for more transfers"),
-            TransferError::Cut => s3_error!(IncompleteBody, "the body was cut"),
+            TransferError::Cut => s3_error!(IncompleteBody, "the body was truncated"),
             TransferError::Silent => s3_error!(RequestTimeout),
             TransferError::Cluster(error) => failed(error),
         })

@@ -56,7 +56,7 @@ pub async fn begin(
     outcome: Outcome,
 ) -> S3Result<(Body, Receipt)> {
     if address.has_key || address.bucket.is_empty() {
-        return Err(s3_error!(MethodNotAllowed, "a form is sent to the URL of a bucket"));
+        return Err(s3_error!(MethodNotAllowed, "a form must be sent to the URL of a bucket"));
     }
     let (mut form, reader, left) = read_fields(&request.headers, &mut body).await?;
     form.set_bucket(&address.bucket).s3()?;
@@ -102,7 +102,7 @@ async fn authorize(form: &PostForm, callers: &Callers) -> S3Result<(Signer, Rang
     };
     let secret = callers.get_secret_key(signature.key_id).await?;
     if !is_valid_signature(&signature, secret.expose()) {
-        return Err(s3_error!(SignatureDoesNotMatch, "the signature is not that of the form's policy"));
+        return Err(s3_error!(SignatureDoesNotMatch, "the signature does not match the form's policy"));
     }
     // Some signers break the lines of base64.
     let encoded = signature.policy.split_ascii_whitespace().collect::<String>();
@@ -138,7 +138,10 @@ fn headers(form: &PostForm) -> S3Result<HeaderMap> {
     let mut headers = HeaderMap::new();
     for (field, value) in given {
         let (Ok(name), Ok(value)) = (HeaderName::try_from(field), HeaderValue::try_from(value)) else {
-            return Err(with_code("InvalidArgument", format!("the field {field:?} does not fit a header")));
+            return Err(with_code(
+                "InvalidArgument",
+                format!("the field {field:?} cannot be used as a header"),
+            ));
         };
         headers.insert(name, value);
     }
@@ -155,7 +158,7 @@ fn tags_as_header(field: &str) -> S3Result<String> {
 }
 
 fn too_large(sizes: &RangeInclusive<u64>) -> S3Error {
-    with_code("EntityTooLarge", format!("the file of this form has at most {} bytes", sizes.end()))
+    with_code("EntityTooLarge", format!("the file of this form may have at most {} bytes", sizes.end()))
 }
 
 /// The file of a form, as a body. The body ends without an error only if the form is complete and the file's
@@ -196,7 +199,7 @@ impl FormFileBody {
         if self.size < least {
             return Err(with_code(
                 "EntityTooSmall",
-                format!("the file of this form has at least {least} bytes"),
+                format!("the file of this form must have at least {least} bytes"),
             ));
         }
         Ok(())
@@ -220,7 +223,7 @@ impl http_body::Body for FormFileBody {
         if !matches!(*outcome, Some(Err(_))) {
             *outcome = Some(Err(error));
         }
-        Poll::Ready(Some(Err("the form has failed".into())))
+        Poll::Ready(Some(Err("reading the form failed".into())))
     }
 }
 

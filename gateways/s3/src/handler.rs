@@ -234,7 +234,7 @@ fn guard(mut parts: Parts, mut body: Guarded, exchange: &RequestExchange) -> S3R
         head.headers_in_url().map(|(name, value)| (name, value.to_owned())).collect::<Vec<_>>()
     {
         let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(value)) else {
-            return Err(s3_error!(InvalidArgument, "a parameter x-amz-* does not fit a header"));
+            return Err(s3_error!(InvalidArgument, "an x-amz-* parameter cannot be used as a header"));
         };
         parts.headers.entry(name).or_insert(value);
     }

@@ -126,7 +126,9 @@ impl OperationContext {
 
     async fn turn_to_list(&self) -> S3Result<SemaphorePermit<'_>> {
         let turn = tokio::time::timeout(WAIT_MAX, self.lists.acquire()).await;
-        turn.ok().and_then(Result::ok).ok_or_else(|| s3_error!(SlowDown, "the gateway reads too many lists"))
+        turn.ok()
+            .and_then(Result::ok)
+            .ok_or_else(|| s3_error!(SlowDown, "the gateway has too many listings in progress"))
     }
 
     fn header(&self, name: &str) -> Option<&str> {
@@ -166,7 +168,7 @@ fn page_size(asked: Option<i32>, max: usize) -> S3Result<usize> {
     let asked = asked
         .map(usize::try_from)
         .transpose()
-        .map_err(|_| s3_error!(InvalidArgument, "a count is not negative"))?;
+        .map_err(|_| s3_error!(InvalidArgument, "a count must not be negative"))?;
     Ok(asked.unwrap_or(max).min(max))
 }
 

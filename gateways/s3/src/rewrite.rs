@@ -117,7 +117,10 @@ pub async fn xml(
     let mut sent = Vec::new();
     while let Some(bytes) = body.try_next().await.map_err(damaged)? {
         if (sent.len() + bytes.len()) as u64 > length_max {
-            return Err(s3_error!(MaxMessageLengthExceeded, "XML has at most {XML_BYTES_MAX} bytes"));
+            return Err(s3_error!(
+                MaxMessageLengthExceeded,
+                "an XML body may have at most {XML_BYTES_MAX} bytes"
+            ));
         }
         sent.extend_from_slice(&bytes);
     }

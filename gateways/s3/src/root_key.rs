@@ -89,7 +89,7 @@ impl RootKeyArgs {
         }
         if let Some(name) = buckets.iter().find(|name| !s3s::path::check_bucket_name(name)) {
             return Err(format!(
-                "{name:?} is not a valid bucket: a name has 3 to 63 small letters, digits, dots and dashes"
+                "{name:?} is not a valid bucket name: it must have 3 to 63 lowercase letters, digits, dots and dashes"
             ));
         }
         Ok(Some(RootKey { id, secret: secret.into(), buckets }))
@@ -123,7 +123,7 @@ impl RootKey {
             match client.mkdir_all_with(format!("/{bucket}"), Some(own)).await {
                 Err(error) if error.is_unreachable() => return Err(error),
                 // A full cluster must still serve its other buckets.
-                Err(error) => tracing::warn!(bucket, %error, "cannot make a bucket"),
+                Err(error) => tracing::warn!(bucket, %error, "cannot create a bucket"),
                 Ok(_) => {}
             }
         }

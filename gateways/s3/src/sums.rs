@@ -49,7 +49,7 @@ impl Claims {
             .collect::<Vec<_>>();
         sent.extend(trailing.transpose().s3()?);
         if sent.len() > 1 {
-            return Err(s3_error!(InvalidRequest, "a request has at most one x-amz-checksum-*"));
+            return Err(s3_error!(InvalidRequest, "a request may have at most one x-amz-checksum-*"));
         }
         let named = text(headers, "x-amz-checksum-algorithm")
             .or_else(|| text(headers, "x-amz-sdk-checksum-algorithm"));
@@ -85,7 +85,7 @@ impl Claims {
 
     pub fn check(&self, found: &Sums, trailers: Option<&HeaderMap>) -> S3Result<()> {
         if self.md5.as_ref().is_some_and(|md5| *md5 != found.md5) {
-            return Err(s3_error!(BadDigest, "the body does not have its Content-MD5"));
+            return Err(s3_error!(BadDigest, "the body does not match its Content-MD5"));
         }
         let Some(Sum(algorithm, found)) = &found.sum else { return Ok(()) };
         let claimed = match trailers.and_then(|trailers| text(trailers, algorithm.header())) {
@@ -97,7 +97,7 @@ impl Claims {
         if claimed.is_none_or(|claimed| claimed == found) {
             Ok(())
         } else {
-            Err(s3_error!(BadDigest, "the body does not have its {}", algorithm.header()))
+            Err(s3_error!(BadDigest, "the body does not match its {}", algorithm.header()))
         }
     }
 }

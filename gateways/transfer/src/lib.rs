@@ -30,10 +30,10 @@ pub enum Error {
     #[error("too many transfers at a time")]
     Busy,
     /// The body of the request is incomplete.
-    #[error("the upload broke off, and nothing was stored")]
+    #[error("the upload was interrupted, and nothing was stored")]
     Cut,
     /// The client sent nothing for [`SILENCE_MAX`].
-    #[error("the upload broke off, and nothing was stored")]
+    #[error("the upload was interrupted, and nothing was stored")]
     Silent,
     #[error(transparent)]
     Cluster(#[from] eggs_client::ClientError),

@@ -74,12 +74,12 @@ fn snapshot_keeps_entries_visible_at_its_instant() {
     assert_eq!(
         rule.judge(&lived(ago(60), ago(50)), 0, NOW),
         Verdict::Pinned(pins[0].clone()),
-        "its first instant"
+        "visible at the instant of its creation"
     );
     assert_eq!(
         rule.judge(&lived(ago(90), ago(60)), 0, NOW),
         Verdict::Pinned(pins[1].clone()),
-        "and not its last"
+        "not visible at the instant of its death"
     );
 }
 
@@ -153,9 +153,9 @@ fn revisit_follows_due_time_with_a_minimum_interval() {
     assert_eq!(gone(&mut visit, vec![dead("a", 40), dead("b", 50)]), [0; 0]);
     assert_eq!(at(&visit), 14 * HOUR);
     assert_eq!(gone(&mut visit, vec![dead("c", 63)]), [0; 0]);
-    assert_eq!(at(&visit), 2 * HOUR, "not before a part of the time has passed");
+    assert_eq!(at(&visit), 2 * HOUR, "no revisit before the minimum interval");
     let empty = Visit::new(rule(64, ALL_VERSIONS), NOW);
-    assert_eq!(at(&empty), 64 * HOUR, "what dies from now on is due then");
+    assert_eq!(at(&empty), 64 * HOUR, "entries deleted from now on are due then");
     let for_ever = Rule { keep: always(u64::MAX), ..rule(1, ALL_VERSIONS) };
     assert!(for_ever.keeps_all(NOW));
     assert_eq!(at(&Visit::new(for_ever, NOW)), VISIT_MAX);

@@ -142,8 +142,8 @@ proptest! {
         let left_after = |until: u64| -> u64 {
             all.iter().filter(counts).filter(|dead| !may_go(dead) || dead.died_at > until).map(|dead| dead.size).sum()
         };
-        prop_assert!(left_after(until.0) <= limit.max(left_after(u64::MAX)), "too little goes");
-        prop_assert!(until.is_unset() || left_after(until.0 - 1) > limit, "too much goes");
+        prop_assert!(left_after(until.0) <= limit.max(left_after(u64::MAX)), "too little is removed");
+        prop_assert!(until.is_unset() || left_after(until.0 - 1) > limit, "too much is removed");
 
         // The cutoff also applies in directories that the count did not visit.
         for dead in &all {
@@ -217,7 +217,7 @@ fn a_large_history_is_counted_in_bounded_memory() {
     assert!(history.removable.len() <= DEATHS_MAX);
     // Each bucket contains four deaths.
     assert_eq!(history.cut(entries - 100, u64::MAX), Some(Time(103)));
-    assert_eq!(history.cut(entries - 100, entries - 100), None, "a purge has made room");
+    assert_eq!(history.cut(entries - 100, entries - 100), None, "a purge has freed space");
 }
 
 #[test]

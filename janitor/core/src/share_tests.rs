@@ -55,7 +55,7 @@ fn share_is_read_from_the_cluster_map() {
     let of = |janitor: &pb::JanitorInfo, boot| {
         Share::of(&pb::ClusterMapReply { janitor: Some(janitor.clone()), ..Default::default() }, boot)
     };
-    assert_eq!([7, 8].map(|boot| of(&janitor, boot)), [Share::ALL, Share::NONE], "a registry of 0.2.0");
+    assert_eq!([7, 8].map(|boot| of(&janitor, boot)), [Share::ALL, Share::NONE], "a 0.2.0 registry");
     let member = |boot, index, count| pb::JanitorMember {
         boot,
         share: Some(pb::JanitorShare { index, count }),
@@ -81,7 +81,7 @@ fn a_janitor_is_stuck_for_a_while_when_nothing_succeeds() {
     assert!(headway.is_stuck(stuck));
     let again = stuck.saturating_add(STUCK_FOR);
     headway.failed(again);
-    assert!(!headway.is_stuck(again), "it gets the whole time again");
+    assert!(!headway.is_stuck(again), "the timeout starts again");
 }
 
 /// Returns how often a janitor becomes stuck within `time`. While not stuck, it tries `spans` spans every ten

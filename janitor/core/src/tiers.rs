@@ -116,7 +116,7 @@ pub fn storage_on_return(
         if !layout.fitting().map_or(found >= needed, fits) {
             let class = class_name((*storage_class).into());
             return Err(format!(
-                "it needs room on {needed} {class} disks to leave the last bucket, and finds {found}"
+                "it needs free space on {needed} {class} disks to leave the last bucket, but found only {found}"
             ));
         }
     }

@@ -35,7 +35,7 @@ pub(super) async fn run(context: &JanitorContext) {
         let map = context.map.get();
         let Some(id) = bucket_id(&map) else {
             if let Err(error) = snapshot::remove_all_but(context, &[]).await {
-                tracing::debug!(%error, "the snapshot of the bucket's backup is not removed yet");
+                tracing::debug!(%error, "cannot remove the snapshot of the bucket's backup yet");
                 tokio::time::sleep(INTERVAL).await;
                 continue;
             }
@@ -62,7 +62,7 @@ pub(super) async fn run(context: &JanitorContext) {
 /// on. Retries until the bucket has left the cluster, or the cluster has a bucket for backups again.
 async fn clear(context: &JanitorContext, id: BlockServiceId) {
     while let Err(error) = place::clear(&context.upkeep.backup_place(id)).await {
-        tracing::warn!(bucket = %id, %error, "the backups in the bucket are not removed yet");
+        tracing::warn!(bucket = %id, %error, "cannot remove the backups in the bucket yet");
         let has_left = |map: &pb::ClusterMapReply| map.block_services.iter().all(|info| info.id != id.0);
         let is_over = context.until(|map| has_left(map) || bucket_id(map).is_some());
         if tokio::time::timeout(RETRY_INTERVAL, is_over).await.is_ok() {

@@ -33,7 +33,7 @@ async fn in_the_way(context: &JanitorContext, map: &pb::ClusterMapReply) -> Vec<
 
 async fn clear(context: &JanitorContext, id: BlockServiceId, may_go: impl Fn() -> bool) {
     if let Err(error) = try_clear(context, id, may_go).await {
-        tracing::debug!(disk = %id, %error, "an old backup is not removed yet");
+        tracing::debug!(disk = %id, %error, "cannot remove an old backup yet");
         note_if_ahead(context, id, &error).await;
     }
 }

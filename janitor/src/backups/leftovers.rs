@@ -30,7 +30,7 @@ pub(super) async fn run(context: &JanitorContext) {
     loop {
         context.until(|map| !due(map, &swept).is_empty()).await;
         if let Err(error) = sweep_all(context, &mut swept).await {
-            tracing::debug!(%error, "blocks from before the restore are not erased yet");
+            tracing::debug!(%error, "cannot erase blocks from before the restore yet");
         }
         let is_done = due(&context.map.get(), &swept).is_empty();
         pause = if is_done { PAUSE_MIN } else { PAUSE_MAX.min(pause * 2) };
@@ -124,7 +124,7 @@ async fn sweep_diverged(
                 let known = context.upkeep.blocks_of_shard(shard, BlockServiceId(disk.id)).await;
                 let (known, are_all) = known.map_err(|error| error.to_string())?;
                 if !are_all {
-                    return Err(format!("shard {shard} has garbage that a backup may name"));
+                    return Err(format!("shard {shard} has garbage that a backup may reference"));
                 }
                 unknown.retain(|block| !known.contains(block));
             }

@@ -19,7 +19,7 @@ impl BackupSource for JanitorContext {
     async fn read_registry(&self, op: pb::ReadRegistry) -> Result<pb::RegistryRows, String> {
         match self.registry.call(Op::ReadRegistry(op)).await {
             Ok(Answer::RegistryRows(rows)) => Ok(rows),
-            Ok(_) => Err("the registry has not sent its rows".to_owned()),
+            Ok(_) => Err("the registry did not send its rows".to_owned()),
             Err(error) => Err(error.to_string()),
         }
     }

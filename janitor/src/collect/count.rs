@@ -33,7 +33,7 @@ pub(crate) async fn run(context: &JanitorContext) {
         }
         let counted = all(context, &jobs).await;
         if let Err(BacklogCountError::Failed(error)) = &counted {
-            tracing::debug!(%error, "what is due was not counted");
+            tracing::debug!(%error, "cannot count the due entries");
         }
         context.backlog.lock().end_count(counted.is_ok(), context.now());
     }

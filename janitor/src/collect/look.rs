@@ -281,7 +281,7 @@ impl<'a> CollectionScan<'a> {
         let way = match keepers.pin_behind(&context.upkeep, entry).await {
             Ok(way) => way,
             Err(error) => {
-                tracing::debug!(%error, directory = %self.directory, "the ways to snapshots are not known");
+                tracing::debug!(%error, directory = %self.directory, "cannot determine the paths to snapshots");
                 return Ok(DueEntryOutcome::Postponed);
             }
         };

@@ -35,7 +35,9 @@ impl ExpiryRound<'_> {
                 Ok(Some(parent)) => directory = parent,
                 Ok(None) => return,
                 Err(error) if is_gone(&error) || error.refusal() == Some(Refusal::NotEmpty) => return,
-                Err(error) => return tracing::debug!(%error, %directory, "an emptied directory stays"),
+                Err(error) => {
+                    return tracing::debug!(%error, %directory, "cannot remove an emptied directory");
+                }
             }
         }
     }

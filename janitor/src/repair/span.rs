@@ -415,7 +415,7 @@ async fn place_around(
 async fn abandon(context: &JanitorContext, placement: &Placement, file: InodeId) {
     let ours = [(placement.file, placement.cookie)];
     if let Err(error) = context.upkeep.abandon_placements(file.shard(), &ours).await {
-        tracing::debug!(%error, "copies not abandoned; their deadline will");
+        tracing::debug!(%error, "cannot abandon the copies; they will expire at their deadline");
     }
 }
 

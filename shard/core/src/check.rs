@@ -211,7 +211,7 @@ impl<'a> Checker<'a> {
     /// Checks SH-9 for an inode that has a row on this shard.
     fn inode(&mut self, id: InodeId) {
         if id.shard() != self.shard {
-            return self.find(9, format_args!("inode {id} is of shard {}", id.shard()));
+            return self.find(9, format_args!("inode {id} belongs to shard {}", id.shard()));
         }
         let next = id.kind().map_or(0, |kind| *next_inode(&mut self.meta, kind));
         if id.counter() >= next {
@@ -222,7 +222,7 @@ impl<'a> Checker<'a> {
     /// Checks SH-9 for an instant.
     fn instant(&mut self, what: impl std::fmt::Display, time: u64) {
         if self.clock.is_some_and(|clock| time > clock.0) {
-            self.find(9, format_args!("{what} is of {time}, later than the shard's clock"));
+            self.find(9, format_args!("{what} has timestamp {time}, later than the shard's clock"));
         }
     }
 
@@ -262,7 +262,7 @@ impl<'a> Checker<'a> {
         self.lock(lock, &steps, &format_args!("directory {id}"))?;
         if row.owner != 0 && !InodeId(row.owner).is_directory() {
             let owner = InodeId(row.owner);
-            self.find(4, format_args!("directory {id} has the owner {owner}, no directory"));
+            self.find(4, format_args!("directory {id} has the owner {owner}, which is not a directory"));
         }
         Ok(())
     }
@@ -306,7 +306,7 @@ impl<'a> Checker<'a> {
     /// Checks SH-3 for an edge's target. `living` edges must not point to a file that is still being written.
     fn target(&mut self, what: &dyn std::fmt::Display, target: InodeId) -> Result<(), TableError> {
         if target.is_null() || target.kind().is_none() {
-            self.find(3, format_args!("{what} leads to {target}, no inode"));
+            self.find(3, format_args!("{what} leads to {target}, which is not an inode"));
             return Ok(());
         }
         if target.shard() != self.shard {
@@ -399,7 +399,7 @@ impl<'a> Checker<'a> {
             }
         };
         if next.is_some_and(|created_at| created_at < died_at.0) {
-            self.find(5, format_args!("{what}, and the next version was there already"));
+            self.find(5, format_args!("{what}, overlaps with the next version"));
         }
         Ok(())
     }
@@ -408,12 +408,12 @@ impl<'a> Checker<'a> {
         self.reply.files += 1;
         let Some(row) = self.decode::<pb::FileRow>(format_args!("file {id}"), value) else { return Ok(()) };
         if id.is_directory() || id.kind().is_none() {
-            self.find(1, format_args!("file {id} has not the id of one"));
+            self.find(1, format_args!("file {id} does not have a file id"));
         }
         self.inode(id);
         self.instant(format_args!("file {id}"), row.created_at.max(row.changed_at));
         if self.exists(&schema::eden_key(id))? {
-            self.find(6, format_args!("file {id} is published and in writing"));
+            self.find(6, format_args!("file {id} is both published and pending"));
         }
         self.link(id, &row)?;
         if id.special_file().is_some() && row.size > 0 {
@@ -426,15 +426,15 @@ impl<'a> Checker<'a> {
     }
 
     fn eden(&mut self, id: InodeId, value: Bytes) -> Result<(), TableError> {
-        let what = format!("file in writing {id}");
+        let what = format!("pending file {id}");
         let Some(row) = self.decode::<pb::EdenRow>(&what, value) else { return Ok(()) };
         if !(id.is_file() || is_deferred(id) && row.expired_at != 0) {
-            self.find(1, format_args!("{what} has not the id of a file"));
+            self.find(1, format_args!("{what} does not have a file id"));
         }
         self.inode(id);
         self.instant(&what, row.created_at.max(row.expired_at));
         if row.expired_at != 0 && !row.expired {
-            self.find(1, format_args!("{what} has a writer, and the time of an expiry"));
+            self.find(1, format_args!("{what} has both a writer and an expiry time"));
         }
         if row.cookie == 0 {
             self.find(6, format_args!("{what} has no cookie"));
@@ -455,7 +455,10 @@ impl<'a> Checker<'a> {
             self.shape(&what, pending, copied.map_or(ExpectedBlocks::All, ExpectedBlocks::Copies));
         }
         if row.replacement.is_some() && (row.pending.is_none() || row.size != 0) {
-            self.find(7, format_args!("{what} holds copies of blocks, and not only those"));
+            self.find(
+                7,
+                format_args!("{what} is a block replacement, but has other contents or no pending span"),
+            );
         }
         self.shapes(id)?;
         self.contents(id, Some(&FileSums { size: row.size, crc: row.crc }))
@@ -531,7 +534,10 @@ impl<'a> Checker<'a> {
         self.shape(&what, &span, expected);
         if let Some(copy) = span.copy() {
             if span.is_object() || !copy.is_object() || copy.copy().is_some() {
-                self.find(7, format_args!("{what}: its copy is not the one object of a span on disks"));
+                self.find(
+                    7,
+                    format_args!("{what}: a copy must be a single object that copies a span on disks"),
+                );
             }
             self.shape(&what, &copy, ExpectedBlocks::All);
         }
@@ -566,7 +572,7 @@ impl<'a> Checker<'a> {
         };
         let cells = |block: &pb::Block| block.cell_crcs.len() == blocks.stripes as usize;
         if !good || !blocks.blocks.iter().all(cells) || span.storage_class < 2 {
-            self.find(7, format_args!("{what}: its blocks are not what its shape says"));
+            self.find(7, format_args!("{what}: its blocks do not match its shape"));
         }
         if block_index::count(&blocks.blocks).len() != there {
             self.find(19, format_args!("{what}: several of its blocks are on one block service"));
@@ -613,7 +619,7 @@ impl<'a> Checker<'a> {
     fn visit(&mut self, at: Time, directory: InodeId) -> Result<(), TableError> {
         let row = self.try_get_row::<pb::DirectoryRow>(&schema::directory_key(directory))?;
         if row.is_none_or(|row| row.visit != at.0) {
-            self.find(22, format_args!("directory {directory} does not say that it is visited at {}", at.0));
+            self.find(22, format_args!("directory {directory} does not record its visit at {}", at.0));
         }
         Ok(())
     }
@@ -643,7 +649,7 @@ impl<'a> Checker<'a> {
         })?;
         // The exact count is compared when the file is checked.
         if !found || row.blocks == 0 {
-            self.find(8, format_args!("{what} is {}, there are none", row.blocks));
+            self.find(8, format_args!("{what} is {}, but there are no such blocks", row.blocks));
         }
         Ok(())
     }

@@ -63,7 +63,7 @@ pub(crate) fn list(shard: ShardId, view: &dyn Table, op: &pb::List) -> Result<pb
         return Err(not_kept(format_args!("directory {directory}"), Time(row.whole_since)).into());
     }
     if op.prefix.len() > NAME_BYTES_MAX || op.prefix.contains(&0) || op.after_name.contains(&0) {
-        return Err(ShardError::InvalidName.with("prefix or start of a listing").into());
+        return Err(ShardError::InvalidName.with("invalid prefix or start of a listing").into());
     }
     op.only.as_ref().map_or(Ok(()), check_names)?;
     // A 0.3.0 host would reply in the opposite order.
@@ -105,7 +105,7 @@ fn check_names(only: &pb::NamesWanted) -> Result<(), pb::Error> {
     let is_name = |name: &Bytes| (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.contains(&0);
     let names = &only.names;
     if names.len() > LISTED_NAMES_MAX || !names.iter().all(is_name) || !names.is_sorted_by(|a, b| a < b) {
-        return Err(ShardError::InvalidName.with("names of a listing"));
+        return Err(ShardError::InvalidName.with("invalid names in a listing"));
     }
     Ok(())
 }

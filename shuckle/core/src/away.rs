@@ -75,7 +75,7 @@ pub fn outlook(map: &pb::ClusterMapReply, disks: &[&pb::BlockServiceInfo]) -> Op
         pb::RepairHold::None | pb::RepairHold::NothingToRebuild => None,
         pb::RepairHold::TooMany => Some("too many disks are down"),
         pb::RepairHold::Manual if DestructiveWork::WriteOff.waits(map) => {
-            Some("disks are waited for until `eggsctl gc run`")
+            Some("the cluster waits for offline disks until `eggsctl gc run`")
         }
         pb::RepairHold::Manual => Some("automatic removal of disks is turned off"),
     });
@@ -85,7 +85,7 @@ pub fn outlook(map: &pb::ClusterMapReply, disks: &[&pb::BlockServiceInfo]) -> Op
     let can_be_rebuilt = |outlook: &pb::RepairOutlook| outlook.hold() != pb::RepairHold::NothingToRebuild;
     if outlooks().next().is_some() && !outlooks().any(|outlook| can_be_rebuilt(&outlook)) {
         return Some(
-            "nothing can be rebuilt on the other drives, so the cluster waits for a return or a new drive"
+            "nothing can be rebuilt on the other drives, so the cluster waits for a drive to return or be added"
                 .to_owned(),
         );
     }

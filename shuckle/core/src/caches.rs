@@ -70,7 +70,7 @@ impl Health {
             if caches.len() >= CACHES_MAX
                 || caches.keys().filter(|(of, _)| *of == group).count() >= OF_GROUP_MAX
             {
-                return Err(RegistryError::Malformed.with("the list has no room for more caches").into());
+                return Err(RegistryError::Malformed.with("the list of caches is full").into());
             }
             if !op.has_ended {
                 caches.insert(key, (cache.clone(), now));

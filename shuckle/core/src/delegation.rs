@@ -58,7 +58,7 @@ pub(crate) fn check(view: &dyn Table, op: &Op, caller: &Caller) -> Result<(), Re
 fn check_own(view: &dyn Table, name: &str, caller: &Caller) -> Result<pb::UserRow, RequestAbort> {
     let row = if caller.user() == Some(name) { schema::user(view, name)? } else { None };
     let why =
-        || format!("managing these access keys needs the role admin, and {} is no admin", caller.name());
+        || format!("managing these access keys needs the role admin, and {} is not an admin", caller.name());
     row.filter(|row| users::id_of(row) == caller.id() && row.role() != pb::UserRole::Gateway)
         .ok_or_else(|| denied(&why()))
 }
@@ -75,7 +75,11 @@ fn check_new_key(view: &dyn Table, key: &pb::AccessKey, caller: &Caller) -> Resu
     let keys = schema::access_keys(view)?;
     let own = keys.iter().filter(|other| other.user == key.user).count();
     if own >= OWN_KEYS_MAX || keys.len() >= KEYS_MAX / 2 {
-        return Err(no_room(&format!("{} has {own} access keys and the cluster {}", key.user, keys.len())));
+        return Err(no_room(&format!(
+            "{} has {own} access keys and the cluster has {}",
+            key.user,
+            keys.len()
+        )));
     }
     Ok(())
 }
@@ -90,7 +94,7 @@ fn check_grant(view: &dyn Table, op: &pb::SetGrant, caller: &Caller) -> Result<(
         return Ok(());
     }
     if [ANONYMOUS, ANONYMOUS_HISTORY].contains(&op.user.as_str()) {
-        return Err(denied("only an admin of the cluster makes a directory public"));
+        return Err(denied("only an admin of the cluster can make a directory public"));
     }
     let held = match op.user.strip_prefix(GROUP_PREFIX) {
         Some(group) => user_groups::find(view, group)?.grants,
@@ -102,7 +106,7 @@ fn check_grant(view: &dyn Table, op: &pb::SetGrant, caller: &Caller) -> Result<(
     let all = schema::meta(view)?.ok_or_else(founding)?.grants;
     let has_no_area_left = area.is_none() && schema::areas(view)?.len() >= AREAS_MAX / 2;
     if held.len() >= GRANTS_MAX / 2 || all >= ALL_GRANTS_MAX / 2 || has_no_area_left {
-        return Err(no_room(&format!("{} has {} grants and the cluster {all}", op.user, held.len())));
+        return Err(no_room(&format!("{} has {} grants and the cluster has {all}", op.user, held.len())));
     }
     Ok(())
 }

@@ -214,7 +214,7 @@ impl SharedMap {
     pub fn check_purge(&self) -> Result<(), pb::Error> {
         let Some(doubt) = DestructiveWork::Purge.stopped_by(&self.whole) else { return Ok(()) };
         Err(conflict(format!(
-            "nothing can be purged now, because {doubt}: `eggsctl status` says how to go on"
+            "nothing can be purged now, because {doubt}: `eggsctl status` shows how to continue"
         )))
     }
 }

@@ -80,7 +80,7 @@ fn may_be_forgotten(map: &pb::ClusterMapReply, id: BlockServiceId) -> Result<(),
     }
     match emptying(map).into_iter().find(|(info, _)| info.id == id.0) {
         Some((_, Emptying::Empty)) => Ok(()),
-        _ => Err(conflict(format!("disk {id} is not empty yet: `eggsctl disk ls` says how far it is"))),
+        _ => Err(conflict(format!("disk {id} is not empty yet: `eggsctl disk ls` shows the progress"))),
     }
 }
 

@@ -118,13 +118,17 @@ fn first_janitor_stays_chosen_until_its_heartbeats_stop() {
     let another_host =
         pb::RegisterJanitor { host: "k".into(), address: "j:8".into(), ..janitor(9, vec![], vec![]) };
     registry.ok(&Op::RegisterJanitor(another_host));
-    assert_eq!(registry.map().janitor.unwrap().boot, 8, "RG-18: 127.0.0.1 of another host is another place");
+    assert_eq!(
+        registry.map().janitor.unwrap().boot,
+        8,
+        "RG-18: 127.0.0.1 on another host is a different address"
+    );
     let same_place = pb::RegisterJanitor { address: "j:8".into(), ..janitor(9, vec![], vec![]) };
     registry.ok(&Op::RegisterJanitor(same_place));
     assert_eq!(
         registry.map().janitor.unwrap().boot,
         9,
-        "one that starts again at its address is taken at once"
+        "a janitor restarted at the same address is accepted immediately"
     );
     assert_eq!(registry.logged, 1, "RG-7");
 }
@@ -165,7 +169,7 @@ fn jobs_and_progress_are_kept_until_done_or_cancelled() {
     );
     registry.report_work(7, vec![], vec![progress(1, 20, true)]);
     registry.report_work(7, vec![], vec![progress(1, 0, false)]);
-    assert_eq!(registry.map().jobs[0].progress, Some(progress(1, 20, true)), "what is done stays done");
+    assert_eq!(registry.map().jobs[0].progress, Some(progress(1, 20, true)), "a finished job stays finished");
     assert_eq!(registry.job(5).id, 3, "and can be asked for again");
     assert!(matches!(registry.cancel(2), Reply::Job(job) if job.id == 2));
     registry.report_work(7, vec![], vec![progress(2, 20, false)]);
@@ -176,7 +180,11 @@ fn jobs_and_progress_are_kept_until_done_or_cancelled() {
         registry.report_work(7, vec![], vec![progress(id, 1, true)]);
     }
     let jobs = registry.map().jobs;
-    assert_eq!((jobs.len(), jobs[0].id), (validate::JOBS_DONE_KEPT + 1, 3), "the last few can be looked at");
+    assert_eq!(
+        (jobs.len(), jobs[0].id),
+        (validate::JOBS_DONE_KEPT + 1, 3),
+        "the last few finished jobs are kept"
+    );
 }
 
 #[test]
@@ -284,7 +292,7 @@ fn pending_maintenance_is_reported_until_done() {
     assert_eq!(
         registry.repairs(),
         ["2 spans have lost more blocks than their parity: `eggsctl verify -r / --history` names the files"],
-        "of no disk that is to be emptied"
+        "the lost spans are not on a disk that is being emptied"
     );
     registry.report_work(7, vec![done.clone()], vec![]);
     assert_eq!(registry.repairs(), [""; 0]);
@@ -391,7 +399,7 @@ fn disk_is_forgotten_only_when_decommissioned_gone_and_empty() {
     assert_eq!(ids(&registry), [2, 3]);
     let logged = registry.logged;
     registry.disks(lose);
-    assert_eq!((ids(&registry), registry.logged), (vec![2, 3], logged), "RG-20: its host goes on about it");
+    assert_eq!((ids(&registry), registry.logged), (vec![2, 3], logged), "RG-20: its host keeps reporting it");
     assert_eq!(registry.health.reported(BlockServiceId(1)).count(), 0);
     // The command is applied after the disk came back: nothing is forgotten.
     let command = Command::ForgetBlockServices(pb::ForgetBlockServices { block_services: vec![2] });

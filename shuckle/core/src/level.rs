@@ -68,15 +68,14 @@ impl Health {
             |health: &&ServiceHealth| health.level < LEVEL_PAST && Self::fresh(health.last_seen, now);
         if let Some(ServiceHealth { address, .. }) = self.services.values().find(is_old) {
             let message = format!(
-                "the cluster cannot be closed while the block service at {address} is of an earlier version: \
-                 install the current version of EggsFS there"
+                "the cluster cannot be closed while the block service at {address} runs an earlier version: install the current version of EggsFS there"
             );
             return Err(pb::Error { message, ..RegistryError::UnsupportedVersion.bare() }.into());
         }
         if self.patient(now) {
             let rows = schema::block_services(view)?;
             if let Some((_, row)) = rows.iter().find(|(id, _)| !self.services.contains_key(id)) {
-                let what = format!("the block service at {} has not said its version yet", row.address);
+                let what = format!("the block service at {} has not reported its version yet", row.address);
                 return Err(RegistryError::Busy.with(what).into());
             }
         }

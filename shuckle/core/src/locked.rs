@@ -145,10 +145,10 @@ pub fn guarded(op: &Op) -> Option<&'static str> {
         // Adding the bucket again can shorten the time for which it keeps backups.
         Op::ChangeBackups(pb::ChangeBackups {
             change: Some(BackupChange::AddBucket(_) | BackupChange::RemoveBucket(_)),
-        }) => Some("changing the bucket of the backups"),
+        }) => Some("changing the backup bucket"),
         Op::ChangeBackups(pb::ChangeBackups {
             change: Some(BackupChange::NoteNewer(_) | BackupChange::DiscardNewer(_)),
-        }) => Some("giving up a backup"),
+        }) => Some("discarding a backup"),
         _ => None,
     }
 }

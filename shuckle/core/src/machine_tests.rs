@@ -236,12 +236,12 @@ fn group_is_not_founded_again_after_its_members_change() {
     let again = apply(&mut table, 31, groups(vec![founding(0, &[2, 3, 4])]));
     assert_eq!(code(&again), RegistryError::Conflict.code());
     apply(&mut table, 32, groups(vec![members(0, &[1, 2, 3], 0)]));
-    assert_eq!(founders(&table), [1, 2, 3], "one that was late may found its replica yet");
+    assert_eq!(founders(&table), [1, 2, 3], "a late store may still create its replica");
     let mut moved = table.clone();
     apply(&mut moved, 33, groups(vec![wanted(0, &[1, 2, 4], 1)]));
     assert!(founders(&moved).is_empty(), "RG-11");
     apply(&mut moved, 34, groups(vec![wanted(0, &[1, 2, 3], 1)]));
-    assert!(founders(&moved).is_empty(), "RG-11: and for good");
+    assert!(founders(&moved).is_empty(), "RG-11: the change is permanent");
     apply(&mut table, 33, groups(vec![members(0, &[1, 2, 3], 7)]));
     assert!(founders(&table).is_empty(), "RG-11");
     apply(&mut table, 34, groups(vec![members(0, &[4], 6)]));
@@ -260,7 +260,7 @@ fn a_replaced_store_is_forgotten_with_its_last_replica() {
     assert!(schema::store(&table, StoreId(1)).unwrap().is_some());
     apply(&mut table, 34, groups(vec![members(0, &[2, 3, 11], 5)]));
     assert!(schema::store(&table, StoreId(1)).unwrap().is_none(), "RG-12");
-    assert!(schema::store(&table, StoreId(9)).unwrap().is_some(), "RG-12: of another kind");
+    assert!(schema::store(&table, StoreId(9)).unwrap().is_some(), "RG-12: this store is of another kind");
 }
 
 #[test]

@@ -113,7 +113,7 @@ impl MountTable {
         let longest = self.0.iter().min_by_key(|(_, heard)| heard.last_seen);
         let silent = longest.filter(|(_, heard)| !heard.is_recent(now)).map(|(place, _)| place.clone());
         let Some(silent) = silent else {
-            return Err(RegistryError::Malformed.with("the list has no room for more mounts"));
+            return Err(RegistryError::Malformed.with("the list of mounts is full"));
         };
         self.0.remove(&silent);
         Ok(())

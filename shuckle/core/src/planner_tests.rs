@@ -171,7 +171,11 @@ impl World {
     /// Plans and applies. Returns the number of changed groups.
     fn plan(&mut self) -> usize {
         let groups = plan(&self.table, &self.health, Time(self.now)).unwrap();
-        assert_eq!(groups, plan(&self.table, &self.health, Time(self.now)).unwrap(), "the same again");
+        assert_eq!(
+            groups,
+            plan(&self.table, &self.health, Time(self.now)).unwrap(),
+            "planning must be deterministic"
+        );
         for put in &groups {
             self.check(put);
         }
@@ -210,7 +214,7 @@ impl World {
             assert_eq!(hosts.len(), wanted.voters.len(), "two voters on one host: {group}: {wanted:?}");
         }
         for id in wanted.voters.iter().filter(|id| !before.contains(id)) {
-            assert!(self.heard(*id) || before.is_empty(), "{group}: {id} is not there");
+            assert!(self.heard(*id) || before.is_empty(), "{group}: {id} is not alive");
         }
     }
 
@@ -221,11 +225,11 @@ impl World {
             self.live();
             if self.plan() == 0 {
                 self.live();
-                assert_eq!(self.plan(), 0, "it moves on from rest");
+                assert_eq!(self.plan(), 0, "the planner made changes after converging");
                 return round;
             }
         }
-        panic!("no rest after {ROUNDS_MAX} rounds");
+        panic!("the planner did not converge in {ROUNDS_MAX} rounds");
     }
 
     fn replace_now(&mut self) {
@@ -380,7 +384,7 @@ fn a_drained_host_is_emptied_when_others_can_take_it() {
     assert_eq!(
         left(&world),
         (usize::from(SHARDS) + 2, 0),
-        "nobody can take them: it keeps them, and leads none"
+        "no other host can take the replicas: it keeps them, and leads none"
     );
     world.host(3);
     world.settle();
@@ -403,7 +407,7 @@ fn membership_chosen_by_an_admin_is_kept_while_healthy() {
     let op = Op::SetReplicas(pb::SetReplicas { group: 0, wanted: voters, preferred: other, force: false });
     world.ask(&op);
     world.settle();
-    assert_eq!(world.wanted(GroupId(0)).voters.len(), 4, "more than it has to have");
+    assert_eq!(world.wanted(GroupId(0)).voters.len(), 4, "more voters than required");
     assert_eq!(world.groups[&GroupId(0)].leader, other);
 }
 

@@ -155,9 +155,9 @@ fn purged_history_errors_report_the_oldest_available_time() {
     }
     assert_eq!(ctl.ok("snapshot ls --json").json(), Value::Array(Vec::new()));
     assert_eq!(ctl.ok("ls --at now /d").text(), "");
-    ctl.refused("undelete /d/f", &["/d/f", "nothing of that name", "not kept", "Z"]);
+    ctl.refused("undelete /d/f", &["/d/f", "no entry with that name", "not kept", "Z"]);
     // No history was purged from the root directory.
-    let never = ctl.refused("undelete /never", &["/never", "nothing of that name"]);
+    let never = ctl.refused("undelete /never", &["/never", "no entry with that name"]);
     assert!(!never.stderr.contains("not kept"), "{}", never.stderr);
     ctl.refused("log /d/f", &["/d/f: history before 2", "Z is not kept any more"]);
     // History after the purge is still available.

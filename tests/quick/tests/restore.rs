@@ -63,7 +63,7 @@ fn restore_recovers_from_losing_all_metadata_and_two_disks() {
     let best = Path::new(told["place"].as_str().unwrap());
     backup_files(best, "run").iter().for_each(|file| flip_file(file));
     let said = ctl.restore(&disks, &data, "--yes").ok().text();
-    for words in ["passed over", "wrong checksum", "6 of the cluster's 8", "eggsctl up --data"] {
+    for words in ["skipped", "wrong checksum", "6 of the cluster's 8", "eggsctl up --data"] {
         assert!(said.contains(words), "{words}: {said}");
     }
     assert!(!said.contains(&format!("from {}", best.display())), "{said}");

@@ -84,7 +84,7 @@ impl<P: BackupStorage> BackupWriter<P> {
                 return Ok(cut);
             }
         }
-        Err(BackupError::Source("the logs are cut faster than they are read".to_owned()))
+        Err(BackupError::Source("the logs are truncated faster than they are read".to_owned()))
     }
 
     /// Reads the groups until no entry before `cut` can be missing. Returns false if a log has a gap, because

@@ -86,7 +86,9 @@ impl<P: BackupStorage> BackupWriter<P> {
             let makes_progress =
                 |part: &pb::LogPart| part.is_gap || part.end.is_some() || !part.entries.is_empty();
             if !reply.parts.iter().any(|part| part.group == u32::from(first.0) && makes_progress(part)) {
-                return Err(BackupError::Source(format!("the leader of {first} has sent nothing of it")));
+                return Err(BackupError::Source(format!(
+                    "the leader of {first} sent no data for that group"
+                )));
             }
             for part in reply.parts {
                 let group = GroupId(part.group as u16);

@@ -304,7 +304,7 @@ impl LogStore for MemoryLog {
 }
 
 fn damaged(index: u64) -> StorageError {
-    StorageError::new(format!("entry {index} is not what was written: the log is damaged"))
+    StorageError::new(format!("entry {index} differs from what was written: the log is damaged"))
 }
 
 /// An in-memory state store. It survives a crash unchanged. To simulate the earlier state that sled may leave
@@ -490,7 +490,7 @@ impl MemorySnapshots {
         }
         // Keep a newer snapshot that was installed in the meantime, like the file-based store does.
         if self.sealed.get(&taking.group()).is_some_and(|(there, _)| there.index > meta.index) {
-            return Err(StorageError::new("a snapshot came after a newer one"));
+            return Err(StorageError::new("a snapshot arrived after a newer one"));
         }
         self.sealed.insert(taking.group(), (meta.clone(), rows));
         Ok(Some(meta))
@@ -587,7 +587,7 @@ impl SnapshotStore for MemorySnapshots {
     }
 
     fn taken(&mut self) -> Vec<(GroupId, Result<SnapshotMeta, StorageError>)> {
-        let failed = |group| (group, Err(StorageError::new("the snapshot was given up")));
+        let failed = |group| (group, Err(StorageError::new("the snapshot was cancelled")));
         let mut taken: Vec<_> = self.given_up.drain(..).map(failed).collect();
         let first = self.taking.front().map(|(taking, _)| taking.group());
         taken.extend(first.zip(self.step().transpose()));
@@ -633,7 +633,7 @@ impl SnapshotStore for MemorySnapshots {
                 kept.extend_from_slice(bytes);
                 Ok(())
             }
-            _ => Err(StorageError::of_state("a piece that does not follow the one before")),
+            _ => Err(StorageError::of_state("a snapshot piece arrived out of order")),
         }
     }
 
@@ -644,7 +644,7 @@ impl SnapshotStore for MemorySnapshots {
             (meta.index, meta.term) == at && meta.hash == hash_of(rows)
         };
         let Some((meta, rows)) = read.filter(whole) else {
-            return Err(StorageError::of_state("what was received is not the snapshot"));
+            return Err(StorageError::of_state("the received data does not match the snapshot"));
         };
         self.sealed.insert(group, (meta.clone(), rows));
         Ok(Some(meta))

@@ -116,7 +116,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         log_state.last = log_state.last.max(before.0);
         if log_state.hard.commit > log_state.last {
             return Err(StorageError::damaged(format!(
-                "entries up to {} were committed but the log ends at {}: the log is missing or cut",
+                "entries up to {} were committed but the log ends at {}: the log is missing or truncated",
                 log_state.hard.commit, log_state.last
             )));
         }
@@ -240,7 +240,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             }
             // Entries are applied only after they are durable, so the log must have lost entries.
             return Err(StorageError::damaged(format!(
-                "the state is at index {} but the log ends at {}: the log is missing or cut",
+                "the state is at index {} but the log ends at {}: the log is missing or truncated",
                 applied.index, log_state.last
             )));
         }
@@ -294,7 +294,9 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         let Some(replica) = self.replicas.get_mut(&id) else { return Ok(()) };
         let applied = replica.restored.take().filter(|row| (row.index, row.term) == (index, term));
         let Some(applied) = applied else {
-            return Err(StorageError::new(format!("raft went on after index {index}, the state did not")));
+            return Err(StorageError::new(format!(
+                "raft advanced past index {index}, but the state did not"
+            )));
         };
         replica.node.mut_store().restarted(index, term);
         replica.applied = applied;

@@ -602,7 +602,7 @@ impl<M: Machine, L: LogStore> GroupReplica<M, L> {
     /// Applies the next entry, which must be a membership change.
     pub(crate) fn change_members(&mut self, entry: &Entry) -> Result<GroupCommit, StorageError> {
         if entry.get_entry_type() != EntryType::EntryConfChangeV2 {
-            return Err(StorageError::new(format!("entry {} is of no kind we write", entry.index)));
+            return Err(StorageError::new(format!("entry {} has an unexpected type", entry.index)));
         }
         self.advance(entry.index, entry.term)?;
         let change = ConfChangeV2::parse_from_bytes(&entry.data)

@@ -342,7 +342,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
                 }
                 if self.snapshots.latest(*id).map_err(failed)?.is_some() {
                     return Err(failed(StorageError::damaged(
-                        "there is a snapshot, but the log knows nothing of it",
+                        "a snapshot exists, but the log has no record of it",
                     )));
                 }
                 founded.push((*id, voters.clone()));

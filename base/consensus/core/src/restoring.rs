@@ -154,7 +154,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         replica.committed = 0;
         if self.healed.insert(id, index) == Some(index) {
             return Err(StorageError::new(format!(
-                "the state at index {index} is not the leader's, also when rebuilt from snapshot and log"
+                "the state at index {index} differs from the leader's, even after a rebuild from snapshot and log"
             )));
         }
         self.rebuilt.push(id);

@@ -124,7 +124,7 @@ impl Relay {
             let pass = shown.or(own).unwrap_or(AsciiMetadataValue::from_static(NO_PASS));
             let passed = tokio::select! {
                 passed = self.send(relay::onward(&request), &address, pass) => passed,
-                () = self.leader_lost(group, leader) => Err(Status::unavailable("no answer of a leader")),
+                () = self.leader_lost(group, leader) => Err(Status::unavailable("no reply from a leader")),
             };
             let outcome = if passed.is_ok() { "ok" } else { "error" };
             metrics::counter!("eggs_passed_on_total", "kind" => self.kind, "outcome" => outcome).increment(1);
@@ -132,7 +132,7 @@ impl Relay {
                 Ok(reply) => Ok(relay::back::<R>(reply, leader)),
                 Err(status) if status.code() == Code::Unauthenticated && !is_own => Err(status),
                 Err(status) => {
-                    tracing::debug!(%group, address, %status, "a request was not passed on");
+                    tracing::debug!(%group, address, %status, "a request could not be forwarded");
                     // Retry locally, because the leader may have changed, possibly to this store.
                     Ok(here(request).await)
                 }
@@ -163,8 +163,8 @@ impl Relay {
         // Long polls leave half of the capacity to other requests, such as lease renewals.
         let may_wait = !request.is_kept() || self.capacity.available_permits() > WAITING_BYTES_MAX / 2;
         let capacity = self.capacity.try_acquire_many(bytes).ok().filter(|_| may_wait);
-        let _room =
-            capacity.ok_or_else(|| Status::resource_exhausted("too many requests wait for leaders"))?;
+        let _room = capacity
+            .ok_or_else(|| Status::resource_exhausted("too many requests are waiting for leaders"))?;
         let mut request = Request::new(request);
         pass.set_sensitive(true);
         request.metadata_mut().insert(AUTHORIZATION, pass);

@@ -120,7 +120,7 @@ impl Shell {
                 let missing = self.quorum.missing(group).await;
                 let leads = self.consensus.leader(group) == Some(self.consensus.store());
                 if missing.is_some() || !leads || Instant::now() >= deadline {
-                    let why = missing.unwrap_or_else(|| "its replicas do not agree in time".to_owned());
+                    let why = missing.unwrap_or_else(|| "its replicas did not agree in time".to_owned());
                     return refusal(group, Unanswered::NotAgreed(why));
                 }
                 tokio::time::sleep(agree_max).await;

@@ -322,7 +322,7 @@ impl Store {
                 () = self.follow(joined.map.clone()) => {}
                 () = self.keep_saving_clock() => {}
                 why = self.handle.stopped() => {
-                    let why = why.unwrap_or_else(|| "it was asked to".to_owned());
+                    let why = why.unwrap_or_else(|| "a stop was requested".to_owned());
                     return Err(StartError::Failed { name: self.name, why });
                 }
             }
@@ -362,7 +362,7 @@ impl Store {
         match closed {
             Ok(false) => {}
             Ok(true) => self.heartbeat_trigger.notify_one(),
-            Err(error) => tracing::warn!(%error, "the cluster cannot use what is new in this version yet"),
+            Err(error) => tracing::warn!(%error, "the cluster cannot use this version's new features yet"),
         }
     }
 

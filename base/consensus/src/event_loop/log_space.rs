@@ -184,7 +184,7 @@ impl LogSpace {
         self.purged_at = (log.written_bytes(), cuts(replicas));
         let purging = std::thread::Builder::new().name(format!("{name}-log-purge")).spawn(move || {
             if let Err(error) = log.purge(all) {
-                tracing::warn!(%error, "log space could not be given back");
+                tracing::warn!(%error, "log space could not be reclaimed");
             }
         });
         self.purging = purging.ok();

@@ -139,7 +139,7 @@ fn run(
     let time = clock.now();
     match prepare(view, time) {
         Ok(command) if command.len() > COMMAND_BYTES_MAX => PrepareOutcome::Failed(format!(
-            "a command of {} bytes, {COMMAND_BYTES_MAX} is the longest",
+            "a command has {} bytes, but the maximum is {COMMAND_BYTES_MAX}",
             command.len()
         )),
         Ok(command) => PrepareOutcome::Command(Proposal { time, session, sequence, command }),

@@ -150,7 +150,10 @@ fn files(log: &Path, kind: &str) -> Result<Vec<(u64, PathBuf)>, ConsensusError> 
 }
 
 fn damaged(path: &Path, at: usize) -> ConsensusError {
-    ConsensusError::Damaged(format!("{}: what is at byte {at} is not what was written", path.display()))
+    ConsensusError::Damaged(format!(
+        "{}: the data at byte {at} differs from what was written",
+        path.display()
+    ))
 }
 
 fn io_failed(path: &Path, error: &io::Error) -> ConsensusError {

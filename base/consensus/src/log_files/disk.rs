@@ -56,7 +56,7 @@ impl Handle for LogFileHandle {
     fn sync(&self) -> io::Result<()> {
         self.file.sync().inspect_err(|error| {
             last_run::write_failed(&self.directory);
-            tracing::error!(path = %self.directory.display(), %error, "the log cannot be synced: the disk fails");
+            tracing::error!(path = %self.directory.display(), %error, "the log cannot be synced: the disk is failing");
         })
     }
 }
@@ -82,7 +82,7 @@ impl FileSystem for LogDisk {
         while let Some(oldest) = unneeded.first() {
             match DefaultFileSystem.delete(oldest) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    tracing::warn!(path = %oldest.display(), %error, "a file of the log that is not needed cannot be removed");
+                    tracing::warn!(path = %oldest.display(), %error, "an obsolete log file cannot be removed");
                     break;
                 }
                 _ => unneeded.pop_first(),

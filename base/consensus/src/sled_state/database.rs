@@ -201,7 +201,7 @@ impl Database {
             return;
         }
         if let Err(error) = self.replace_by_copy() {
-            tracing::warn!(%error, "the state could not be copied to a shorter file");
+            tracing::warn!(%error, "the state could not be compacted into a smaller file");
         }
         (last_size_check.length, last_size_check.entry_bytes) = (self.length(), needed);
     }

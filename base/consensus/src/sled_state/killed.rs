@@ -74,7 +74,7 @@ fn every_group_is_consistent_after_kills() {
         let state = open(directory.path(), groups());
         for (group, before) in groups().zip(&mut indices) {
             let Some(applied) = state.applied(group).unwrap() else {
-                assert_eq!(*before, 0, "round {round}: {group} was found wrong");
+                assert_eq!(*before, 0, "round {round}: the state of {group} was rejected as damaged");
                 continue;
             };
             assert!(*before <= applied.index, "round {round}: {group} went back");

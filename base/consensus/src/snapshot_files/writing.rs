@@ -187,7 +187,7 @@ fn write(
     cancelled: &Mutex<bool>,
 ) -> Result<SnapshotMeta, StorageError> {
     let ensure_not_cancelled = |is_cancelled: bool| {
-        if is_cancelled { Err(StorageError::new("the snapshot was given up")) } else { Ok(()) }
+        if is_cancelled { Err(StorageError::new("the snapshot was cancelled")) } else { Ok(()) }
     };
     let meta = loop {
         ensure_not_cancelled(*cancelled.lock())?;

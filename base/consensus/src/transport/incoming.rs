@@ -110,7 +110,7 @@ async fn greeted<'a>(
         greetings.next().await.transpose()
     };
     let greeting = tokio::time::timeout(GREETING_TIMEOUT, greeting).await;
-    let greeting = greeting.map_err(|_| refused("no greeting came"))??;
+    let greeting = greeting.map_err(|_| refused("no greeting was received"))??;
     let Some(greeting) = greeting else { return Ok(None) };
     let handler = stores.get(&StoreId(greeting.to_store));
     let handler =
@@ -166,14 +166,17 @@ impl PeerHandler {
             return Err(refused("this store is not part of a cluster yet"));
         };
         if greeting.cluster_id != joined.cluster.0[..] {
-            return Err(refused(format!("the peer is of another cluster, this one is {}", joined.cluster)));
+            return Err(refused(format!(
+                "the peer belongs to another cluster, this one is {}",
+                joined.cluster
+            )));
         }
         if !joined.secret.matches(&greeting.secret) {
             return Err(refused("wrong cluster secret"));
         }
         let from = StoreId(greeting.from_store);
         if from == shared.store || from.0 == 0 {
-            return Err(refused("the peer says that it is this store"));
+            return Err(refused("the peer claims to be this store"));
         }
         if shared.stopped.is_cancelled() {
             return Err(refused(STOPPED));

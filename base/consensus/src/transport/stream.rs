@@ -74,7 +74,7 @@ impl Intake {
         let take_all = async {
             loop {
                 let batch = tokio::time::timeout(IDLE_TIMEOUT, batches.next()).await;
-                match batch.map_err(|_| refused("the peer was silent"))? {
+                match batch.map_err(|_| refused("the peer was idle for too long"))? {
                     Some(Ok(_)) if replaced.is_cancelled() => {}
                     Some(Ok(batch)) => self.take(batch).await?,
                     Some(Err(error)) => return Err(self.damaged(error)),
@@ -86,7 +86,7 @@ impl Intake {
             biased;
             // Poll this branch first, so that nothing from this stream is delivered after data from the newer
             // stream.
-            () = replaced.cancelled() => Err(refused("another stream of the same store took its place")),
+            () = replaced.cancelled() => Err(refused("another stream from the same store replaced this one")),
             () = self.shared.stopped.cancelled() => Err(refused(STOPPED)),
             () = shutdown_grace(stop, &self.shared) => Err(refused("this host is stopping")),
             result = take_all => result,

@@ -54,9 +54,9 @@ sections! {
         Counter "eggs_connections_plain_total" [] "connections":
             "Connections from other hosts that were not encrypted";
         Gauge "eggs_open" [] "1":
-            "1 while this service answers everybody, 0 once it knows that the cluster is closed";
+            "1 while this service accepts requests from anyone, 0 once it knows that the cluster is closed";
         Gauge "process_resident_memory_bytes" [] "bytes":
-            "Memory that the process has resident";
+            "Resident memory of the process";
         Counter "process_cpu_seconds_total" [] "seconds":
             "CPU time of the process, user and system together";
         Gauge "process_open_fds" [] "files":
@@ -72,15 +72,15 @@ sections! {
         Counter "eggs_consensus_elections_total" ["host", "kind", "store"] "elections":
             "Leaders that groups with a replica here have elected or learned of";
         Counter "eggs_passed_on_total" ["kind", "outcome"] "requests":
-            "Requests that were passed on to the leader, because their senders do not reach it; the outcome is ok or error";
+            "Requests that were forwarded to the leader, because their senders cannot reach it; the outcome is ok or error";
         Gauge "eggs_consensus_clock_offset_seconds" ["host", "kind", "store"] "seconds":
             "How far this host's clock is ahead of the others'; negative: behind. Beyond 0.5 the store does not lead";
         Counter "eggs_consensus_commands_total" ["host", "kind", "store"] "commands":
             "Commands that were applied";
         Counter "eggs_consensus_turns_total" ["host", "kind", "store"] "turns":
-            "Turns of the consensus thread that applied commands; one turn serves all groups";
+            "Iterations of the consensus thread that applied commands; one iteration serves all groups";
         Histogram "eggs_consensus_turn_seconds" ["host", "kind", "store"] "seconds":
-            "Duration of turns that applied commands, with the sync of the log";
+            "Duration of iterations that applied commands, including the sync of the log";
         Counter "eggs_consensus_fsyncs_total" ["host", "kind", "store"] "syncs":
             "Writes to the log, each with one fsync";
         Counter "eggs_consensus_log_bytes_total" ["host", "kind", "store"] "bytes":
@@ -92,11 +92,11 @@ sections! {
         Counter "eggs_consensus_state_repairs_total" ["host", "kind", "store"] "repairs":
             "Damaged parts of the state that were dropped, to be rebuilt from snapshots and log. Unless the power was cut, suspect the disk";
         Gauge "eggs_consensus_disk_available_bytes" ["host", "kind", "store"] "bytes":
-            "Free space of the file system with this store, without the store's ballast";
+            "Free space of the file system with this store, excluding the store's ballast";
         Gauge "eggs_consensus_disk_capacity_bytes" ["host", "kind", "store"] "bytes":
             "Size of the file system with this store";
         Counter "eggs_consensus_busy_total" ["host", "kind", "store"] "requests":
-            "Requests that were refused because a queue was full; clients repeat them";
+            "Requests that were refused because a queue was full; clients retry them";
         Counter "eggs_consensus_snapshots_sent_total" ["host", "kind", "store"] "snapshots":
             "Snapshots of groups sent to other stores";
         Counter "eggs_consensus_snapshot_bytes_sent_total" ["host", "kind", "store"] "bytes":
@@ -114,7 +114,7 @@ sections! {
         Counter "eggs_peer_bytes_received_total" ["host", "kind", "store", "peer"] "bytes":
             "Bytes of Raft messages received from another store";
         Counter "eggs_peer_messages_dropped_total" ["host", "kind", "store", "peer"] "messages":
-            "Raft messages dropped because the other store did not read them in time; Raft repeats them";
+            "Raft messages dropped because the other store did not read them in time; Raft resends them";
     }
     "Registry: eggs-shuckle" {
         Gauge "eggs_shuckle_leader" ["kind", "store"] "0 or 1":
@@ -124,7 +124,7 @@ sections! {
         Counter "eggs_shuckle_map_builds_total" [] "maps":
             "Cluster maps that were built; many requests share one";
         Counter "eggs_shuckle_map_bytes_total" [] "bytes":
-            "Answers to requests for the cluster map";
+            "Bytes of replies to requests for the cluster map";
         Gauge "eggs_shuckle_health" [] "0, 1 or 2":
             "Health of the cluster: 0 healthy, 1 degraded, 2 unavailable";
         Gauge "eggs_shuckle_quotas_nearly_full" [] "quotas":
@@ -132,9 +132,9 @@ sections! {
         Gauge "eggs_shuckle_findings" ["finding"] "findings":
             "Problems and notes that the cluster map shows, by their kind in `eggsctl doctor --json`";
         Gauge "eggs_shuckle_can_lose" ["what"] "hosts or disks":
-            "How many hosts, or else disks, may fail now without the loss of a file; absent while that is not known";
+            "How many hosts or disks can fail now without losing a file; absent while unknown";
         Gauge "eggs_shuckle_spans" ["spread"] "spans":
-            "Pieces of files that are spread well, crowded (several blocks in one failure domain, whose loss they survive) or exposed (they do not)";
+            "Spans that are spread well, crowded (several blocks in one failure domain, whose loss they survive) or exposed (they would not survive it)";
         Gauge "eggs_shuckle_shards" ["state"] "shards":
             "Shards that are alive, degraded (served, with fewer replicas or while replicas move), stale (without a leader) or missing (not created)";
         Gauge "eggs_shuckle_unchecked_replicas" [] "replicas":
@@ -144,15 +144,15 @@ sections! {
         Gauge "eggs_shuckle_transactions" [] "transactions":
             "Directory operations in progress";
         Gauge "eggs_shuckle_collection_late_seconds" [] "seconds":
-            "How long the directory that has waited longest for the collection of its deleted files has been due; 0 during a pause";
+            "How long the collection of deleted files is overdue in the directory that has waited longest; 0 during a pause";
         Gauge "eggs_shuckle_block_services" ["state"] "disks":
             "Disks that are ok, restricted (read-only or with a flag set), failing (with errors), stale (down) or lost";
         Gauge "eggs_shuckle_lost_spans" [] "spans":
             "Spans that have lost more blocks than their parity";
         Gauge "eggs_shuckle_files_without_redundancy" [] "files":
-            "Files that can lose no other block, because disks are down or lost";
+            "Files that cannot afford to lose another block, because disks are down or lost";
         Gauge "eggs_shuckle_unreadable_files" [] "files":
-            "Those among them that cannot be read";
+            "Files that cannot be read, because disks are down or lost";
         Gauge "eggs_shuckle_reported_blocks" [] "blocks":
             "Blocks that were reported missing or corrupt, and are not repaired yet";
         Gauge "eggs_shuckle_repair_bytes" [] "bytes":
@@ -162,21 +162,21 @@ sections! {
         Gauge "eggs_shuckle_janitor_alive" [] "0 or 1":
             "1 while a janitor works";
         Gauge "eggs_shuckle_backup_age_seconds" ["kind", "place"] "seconds":
-            "How far the backup on a disk or in the bucket may be behind; absent until it has one";
+            "How far the backup on a disk or in the bucket may be behind; absent until the first backup there";
         Gauge "eggs_shuckle_backup_contents_age_seconds" [] "seconds":
-            "The same for the contents of files in the bucket; absent until their first copy has finished";
+            "How far the copy of file contents in the bucket may be behind; absent until the first copy has finished";
         Gauge "eggs_shuckle_backup_drill_age_seconds" [] "seconds":
             "Time since the last `eggsctl backup verify`; absent before the first";
         Gauge "eggs_shuckle_mounts" ["state"] "mounts":
             "Mounts on all hosts that are alive or away (unreachable)";
         Gauge "eggs_shuckle_capacity_bytes" ["class"] "bytes":
-            "Size of the disks of a storage class; of a disk that is down, only what it holds";
+            "Size of the disks of a storage class; a disk that is down counts only with its used space";
         Gauge "eggs_shuckle_available_bytes" ["class"] "bytes":
-            "Space that new blocks can take";
+            "Space available for new blocks";
         Gauge "eggs_shuckle_storable_bytes" [] "bytes":
-            "How much more can be stored in large files by the policies of `/`, without their redundancy";
+            "How much more data can be stored in large files under the policies of `/`, excluding redundancy";
         Gauge "eggs_shuckle_used_bytes" ["class"] "bytes":
-            "Space that blocks take, also on disks that are down";
+            "Space used by blocks, including those on disks that are down";
         Gauge "eggs_shuckle_blocks" ["class"] "blocks":
             "Stored blocks";
     }
@@ -190,7 +190,7 @@ sections! {
         Histogram "eggs_crossdir_request_seconds" ["op", "outcome"] "seconds":
             "Time to answer a request, by operation; the outcome is ok or error";
         Counter "eggs_crossdir_joint_steps_total" [] "steps":
-            "Steps of transactions that a shard answered on the stream that steps share";
+            "Transaction steps that a shard answered on the shared stream";
     }
     "Disks: eggs-blockd" {
         Histogram "eggs_block_seconds" ["operation"] "seconds":
@@ -208,11 +208,11 @@ sections! {
         Gauge "eggs_disk_capacity_bytes" ["disk"] "bytes":
             "Size of the disk; disks on one file system have equal shares of it";
         Gauge "eggs_disk_available_bytes" ["disk"] "bytes":
-            "Space that new blocks can take";
+            "Space available for new blocks";
         Gauge "eggs_disk_used_bytes" ["disk"] "bytes":
-            "Space that blocks take";
+            "Space used by blocks";
         Gauge "eggs_disk_dead_bytes" ["disk"] "bytes":
-            "Space of erased blocks that compaction will give back";
+            "Space of erased blocks that compaction will reclaim";
         Gauge "eggs_disk_blocks" ["disk"] "blocks":
             "Stored blocks";
         Gauge "eggs_disk_segments" ["disk"] "files":
@@ -220,7 +220,7 @@ sections! {
         Gauge "eggs_disk_lost" ["disk"] "0 or 1":
             "1 while the disk is lost or failing; `eggsctl disk ls` has the reason";
         Gauge "eggs_disk_read_only" ["disk"] "0 or 1":
-            "1 while the disk takes no new blocks, as when it is still being opened";
+            "1 while the disk accepts no new blocks, for example while it is being opened";
         Counter "eggs_disk_io_errors_total" ["disk"] "errors":
             "Input/output errors";
         Gauge "eggs_disk_write_seconds" ["disk"] "seconds":
@@ -250,21 +250,21 @@ sections! {
         Histogram "eggs_janitor_repair_seconds" [] "seconds":
             "Time to read or rebuild a block and write it again";
         Gauge "eggs_janitor_lost_spans" [] "spans":
-            "Pieces of files in the share of this janitor that have lost more blocks than their parity replaces";
+            "Spans assigned to this janitor that have lost more blocks than their parity can replace";
         Counter "eggs_janitor_disks_given_up_total" [] "disks":
             "Disks that the janitor removed because they were down for too long";
         Counter "eggs_janitor_bad_blocks_total" [] "blocks":
-            "Missing or corrupt blocks that the regular check has found";
+            "Missing or corrupt blocks that scrubbing has found";
         Counter "eggs_janitor_scrubbed_bytes_total" [] "bytes":
-            "Bytes that the regular check has read";
+            "Bytes that scrubbing has read";
         Gauge "eggs_janitor_scrub_oldest_seconds" [] "seconds":
-            "How long ago the file was checked whose last check is the oldest";
+            "Time since the least recently scrubbed file was checked";
         Counter "eggs_janitor_erased_blocks_total" [] "blocks":
-            "Blocks of no file that were erased";
+            "Orphaned blocks that were erased";
         Gauge "eggs_janitor_spans" [] "spans":
-            "Pieces of files that have blocks";
+            "Spans that have blocks";
         Gauge "eggs_janitor_under_spread_spans" [] "spans":
-            "Pieces of files with several blocks in one failure domain";
+            "Spans with several blocks in one failure domain";
         Counter "eggs_janitor_spread_blocks_total" [] "blocks":
             "Blocks that were moved to another failure domain";
         Counter "eggs_janitor_restriped_bytes_total" [] "bytes":
@@ -274,13 +274,13 @@ sections! {
         Counter "eggs_janitor_dropped_from_disks_bytes_total" [] "bytes":
             "Bytes of spans that have left the disks, and are only in a bucket now";
         Counter "eggs_janitor_bucket_failures_total" [] "tries":
-            "Tries to move a span to a bucket that have failed, or that the daily budget has refused";
+            "Attempts to move a span to a bucket that failed or exceeded the daily budget";
         Counter "eggs_janitor_expired_files_total" [] "files":
-            "Files and symbolic links that the policy expire has deleted";
+            "Files and symbolic links that the expire policy has deleted";
         Counter "eggs_janitor_expired_uploads_total" [] "uploads":
-            "Multipart uploads that the policy expire has ended";
+            "Multipart uploads that the expire policy has aborted";
         Counter "eggs_janitor_expiry_failures_total" [] "tries":
-            "Tries to find or delete expired files that have failed";
+            "Failed attempts to find or delete expired files";
         Counter "eggs_janitor_totals_inodes_total" [] "inodes":
             "Changed inodes whose totals this janitor has sent towards the root";
         Counter "eggs_janitor_exported_bytes_total" [] "bytes":
@@ -294,9 +294,9 @@ sections! {
     }
     "S3: eggs-s3" {
         Counter "eggs_s3_requests_total" ["operation", "status"] "requests":
-            "Answered requests, by the operation of S3 and the status of HTTP";
+            "Answered requests, by S3 operation and HTTP status";
         Histogram "eggs_s3_request_seconds" ["operation"] "seconds":
-            "Time from the headers of a request to those of its answer";
+            "Time from receiving the request headers to sending the response headers";
         Counter "eggs_s3_received_bytes_total" [] "bytes":
             "Contents of objects and parts that were received";
         Counter "eggs_s3_sent_bytes_total" [] "bytes":
@@ -308,21 +308,21 @@ sections! {
     }
     "Caches: eggsctl cache serve" {
         Gauge "eggs_cache_peer_capacity_bytes" [] "bytes":
-            "What this host keeps for its peers at most";
+            "Maximum size of the data that this host caches for its peers";
         Gauge "eggs_cache_peer_used_bytes" [] "bytes":
-            "What it keeps for them now";
+            "Current size of the data that this host caches for its peers";
         Gauge "eggs_cache_registered" [] "0 or 1":
             "Whether the registry has answered the last heartbeat";
         Gauge "eggs_cache_peers" [] "caches":
             "Caches with this login, this one included";
         Counter "eggs_cache_peer_requests_total" [] "requests":
-            "Pieces that peers have asked for";
+            "Pieces that peers have requested";
         Counter "eggs_cache_served_bytes_total" [] "bytes":
-            "Bytes of files that the REST API was asked for";
+            "Bytes of files requested through the REST API";
         Counter "eggs_cache_stored_bytes_total" [] "bytes":
             "Bytes of files that the REST API has stored";
         Counter "eggs_cache_stored_files_total" [] "files":
-            "Files that it has stored";
+            "Files that the REST API has stored";
     }
     "Mounts: eggsctl mount --metrics ADDRESS" {
         Counter "eggs_mount_requests_total" ["op"] "requests":
@@ -334,19 +334,19 @@ sections! {
         Gauge "eggs_mount_waiting_requests" [] "requests":
             "Requests that wait for the cluster or a disk, counted once a second";
         Counter "eggs_mount_read_bytes_total" [] "bytes":
-            "Bytes that the kernel has read; what programs get from the page cache does not count";
+            "Bytes that the kernel has read, excluding reads served from the page cache";
         Counter "eggs_mount_written_bytes_total" [] "bytes":
             "Bytes that programs have written";
         Counter "eggs_mount_read_ahead_bytes_total" [] "bytes":
             "Bytes that read-ahead has fetched";
         Counter "eggs_mount_read_ahead_hit_bytes_total" [] "bytes":
-            "Bytes that were read from what read-ahead had fetched or was fetching";
+            "Bytes that were served from completed or pending read-ahead";
         Counter "eggs_mount_read_ahead_denied_total" [] "reads":
             "Reads for which less was fetched ahead, because the memory for read-ahead was used up";
         Gauge "eggs_mount_staged_bytes" ["medium"] "bytes":
             "Written bytes that wait on this host until they are published, in memory or on disk";
         Counter "eggs_mount_staging_failures_total" [] "errors":
-            "Reads and writes of staged bytes that the disk of the cache directory has failed, or not answered in time";
+            "Reads and writes of staged bytes that failed or timed out on the disk of the cache directory";
         Histogram "eggs_mount_publication_seconds" ["outcome"] "seconds":
             "Time to store a version of a file; the outcome is published, conflict (the file was changed elsewhere first) or failed";
     }

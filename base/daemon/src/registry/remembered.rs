@@ -69,7 +69,7 @@ pub(super) fn remember(map: &pb::ClusterMapReply) {
         return;
     }
     if let Err(error) = write(&path, &addresses) {
-        tracing::warn!(file = %path.display(), %error, "cannot remember the registries");
+        tracing::warn!(file = %path.display(), %error, "cannot save the registry addresses");
     }
     *written = addresses;
 }

@@ -49,7 +49,7 @@ impl HttpBody for LimitedRequestBody {
     ) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
         let refused = |why: &str| Poll::Ready(Some(Err(Error::new(format!("no valid pass, and {why}")))));
         if self.end.as_mut().poll(context).is_ready() {
-            return refused("the request comes too slowly");
+            return refused("the request is arriving too slowly");
         }
         let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
         if let Some(Ok(frame)) = &frame {

@@ -70,8 +70,7 @@ const NO_PAGES: &str =
 const NO_PASS: &str =
     "this cluster is closed, and the request has no valid pass: log in, or ask whoever runs the cluster";
 const TOO_MANY: &str = "too many requests at a time without a valid pass";
-const OTHER_NAME: &str = "this cluster is closed, and the request has no valid pass. The local user who runs the cluster \
-                          needs none, but must ask localhost, an IP address, or the advertised name, and use no proxy";
+const OTHER_NAME: &str = "this cluster is closed, and the request has no valid pass. The local user who runs the cluster needs none, but must connect to localhost, an IP address, or the advertised name, and use no proxy";
 
 /// Returns the caller that sent a request. The result is `Caller::Anybody` in an open cluster, and for a
 /// request that did not arrive through a port.

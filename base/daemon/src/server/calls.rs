@@ -46,9 +46,9 @@ where
 {
     let terms = request.extensions().get::<CallStreamContext>().cloned();
     let CallStreamContext { is_valid, stop, places } =
-        terms.ok_or_else(|| Status::unimplemented("no streams of calls"))?;
+        terms.ok_or_else(|| Status::unimplemented("call streams are not supported"))?;
     let place =
-        places.try_acquire_owned().map_err(|_| Status::resource_exhausted("too many streams of calls"))?;
+        places.try_acquire_owned().map_err(|_| Status::resource_exhausted("too many call streams"))?;
     let requests = request.into_inner().take_until(stop.cancelled_owned());
     let requests =
         requests.scan(place, move |_, request| std::future::ready(request.ok().filter(|_| is_valid())));

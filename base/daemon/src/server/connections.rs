@@ -98,7 +98,7 @@ impl Connections {
         // needs to be closed.
         if let Some(slowest) = slowest.filter(|state| !state.end.is_cancelled()) {
             let bytes = slowest.unread.load(Ordering::Relaxed);
-            tracing::warn!(bytes, "ended the connection with most answers that its reader does not take");
+            tracing::warn!(bytes, "closed the connection with the most unread replies");
             slowest.end.cancel();
         }
     }

@@ -128,7 +128,7 @@ impl ServerPort {
         let (socket, protocol) = match begun {
             Ok(Ok(begun)) => begun,
             Ok(Err(error)) => {
-                tracing::debug!(%error, "connection ended before it said anything");
+                tracing::debug!(%error, "connection closed before sending any data");
                 return;
             }
             Err(_) => return,

@@ -186,7 +186,7 @@ fn invalid_setting_gives_one_line_error_naming_its_source() {
         (Case { file: "read-only = 'x'", ..EMPTY }, "FILE: 'read-only': true or false is expected"),
         (
             Case { file: "disk = [{a = 1}]", ..EMPTY },
-            "FILE: 'disk': a text, a number, true or false is expected",
+            "FILE: 'disk': a string, a number, true or false is expected",
         ),
         (Case { file: "[server]\nlisten = 'x'", ..EMPTY }, "FILE: 'server' is not a setting"),
         (Case { file: "data = '/d'\n\nlisten = = 1", ..EMPTY }, "FILE: line 3: "),

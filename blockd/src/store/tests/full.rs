@@ -95,7 +95,7 @@ fn read_only_disk_reports_no_space_but_serves_reads() {
     store.maintain(&|| false).unwrap();
     store.check().unwrap();
     assert!(remount("remount,rw").unwrap().success());
-    assert!(store.check().unwrap_err().to_string().contains("opened again"));
+    assert!(store.check().unwrap_err().to_string().contains("reopened"));
 }
 
 #[test]

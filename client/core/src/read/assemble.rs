@@ -88,7 +88,7 @@ impl ReadSpan {
             // CL-1: the CRCs in the metadata are authoritative.
             if Crc::of(&cell).value != blocks[n].cell_crcs[stripe] {
                 return Err(format!(
-                    "stripe {stripe}: what was rebuilt of block {n} is not what was written"
+                    "stripe {stripe}: the rebuilt data of block {n} differs from what was written"
                 ));
             }
             cells.insert(n, Bytes::from(cell));

@@ -172,7 +172,7 @@ impl BackupRm {
         if has_bucket && !self.is_confirmed().await? {
             return Err(CommandFailure::refused(
                 "",
-                "this deletes all backups in the bucket for good: confirm that with --yes",
+                "this permanently deletes all backups in the bucket: confirm that with --yes",
             ));
         }
         client.remove_backup_bucket().await?;
@@ -182,7 +182,7 @@ impl BackupRm {
     async fn is_confirmed(&self) -> Outcome<bool> {
         Ok(self.yes
             || std::io::stdin().is_terminal()
-                && prompt::yes("Delete all backups in the bucket for good?").await?)
+                && prompt::yes("Permanently delete all backups in the bucket?").await?)
     }
 }
 

@@ -43,7 +43,7 @@ impl CloseArgs {
         if !self.yes {
             let users = client.users().await?.len() as u64;
             let question = format!(
-                "eggsctl: {}: {} (`eggsctl user ls`). Whoever has no login is refused from now on, and this cannot be undone. Close the cluster?",
+                "eggsctl: {}: {} (`eggsctl user ls`). Anyone without a login is refused from now on, and this cannot be undone. Close the cluster?",
                 context.out.command,
                 count(users, "user has a login", "users have a login")
             );

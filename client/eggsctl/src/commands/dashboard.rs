@@ -66,7 +66,7 @@ impl DashboardCommandArgs {
         if link.self_signed {
             let fingerprint = &link.fingerprint;
             context.out.remark(format_args!(
-                "the browser warns of a self-signed certificate; its SHA-256 must be {fingerprint}"
+                "the browser will warn about a self-signed certificate; its SHA-256 must be {fingerprint}"
             ));
         }
         Ok(())

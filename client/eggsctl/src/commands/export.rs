@@ -97,7 +97,7 @@ async fn exports(client: &Client) -> Outcome<Vec<eggs_client::Export>> {
     let mut exports = client.exports().await?;
     let map = client.cluster_map().await?;
     if let Some(doubt) = DestructiveWork::Export.stopped_by(&map).filter(|doubt| *doubt != Doubt::Unknown) {
-        let wait = format!("exports wait, because {doubt}: `eggsctl status` says how to go on");
+        let wait = format!("exports are paused, because {doubt}: `eggsctl status` says how to continue");
         for export in &mut exports {
             let own = export.problem.take().map(|own| format!("{own}; "));
             export.problem = Some(own.unwrap_or_default() + &wait);

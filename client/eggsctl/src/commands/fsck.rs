@@ -96,8 +96,8 @@ impl FsckArgs {
             }
             if let Some(counted) = counts([
                 (loans.nameless_files, "purged file still in use", "purged files still in use"),
-                (loans.restored, "loan made again", "loans made again"),
-                (loans.returned, "needless loan ended", "needless loans ended"),
+                (loans.restored, "shared reference restored", "shared references restored"),
+                (loans.returned, "unused shared reference removed", "unused shared references removed"),
             ]) {
                 out.line(format_args!("shared contents: {counted}"))?;
             }

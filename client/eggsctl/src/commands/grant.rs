@@ -60,8 +60,7 @@ impl GrantArgs {
             if grant.is_ready || self.no_wait { grant } else { self.wait(client, grant.directory).await? };
         if let Some(files) = grant.unchecked_files.filter(|_| grant.is_ready) {
             crate::stderr::warn(&format!(
-                "cannot rewrite what shares contents with files outside {}, so the grant may not open it: {files}. \
-                 Copy such files again, or repeat the grant",
+                "cannot rewrite files that share contents with files outside {}, so the grant may not give access to them: {files}. Copy such files again, or repeat the grant",
                 self.path
             ));
         }

@@ -274,8 +274,8 @@ fn age_notes(policies: &Policies, former: &[FormerPolicy]) -> impl Iterator<Item
     let keep_ns = policies.retention.as_ref().and_then(|retention| retention.kept?.keep_ns);
     let ages = [
         ("expire", Lifetime::Expire.in_policies(policies), "deletes living files that were written"),
-        ("noncurrent", Lifetime::Noncurrent.in_policies(policies), "ends the versions that were replaced"),
-        ("keep", keep_ns, "lets go of what was deleted"),
+        ("noncurrent", Lifetime::Noncurrent.in_policies(policies), "removes the versions that were replaced"),
+        ("keep", keep_ns, "releases files that were deleted"),
     ];
     let now = times::now();
     ages.into_iter().filter_map(move |(name, age, what)| {
@@ -302,7 +302,7 @@ fn space_notes(policies: &Policies) -> impl Iterator<Item = &'static str> {
 }
 
 fn still_holds(FormerPolicy { name, text, until, .. }: &FormerPolicy) -> String {
-    format!("{name}={text} still holds until {}", times::local(*until, &TimeZone::system()))
+    format!("{name}={text} still applies until {}", times::local(*until, &TimeZone::system()))
 }
 
 fn removal_note(estimate: &Collectable) -> String {

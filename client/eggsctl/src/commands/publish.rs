@@ -136,8 +136,7 @@ impl PublishArgs {
                 let at = local(at);
                 let remove = quoted(staging.as_bytes());
                 let reason = format!(
-                    "an interrupted command exchanged this with {destination} at {at}: it is the old tree, and what was put into it \
-                     since. `eggsctl rm -r {remove}` makes room for a new one"
+                    "an interrupted command exchanged this with {destination} at {at}: it is the old tree, plus anything added to it since. `eggsctl rm -r {remove}` makes way for a new one"
                 );
                 CommandFailure::refused(staging, reason)
             }

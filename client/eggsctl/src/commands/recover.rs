@@ -119,7 +119,7 @@ fn print_fates(out: &Out, data: &Path, fates: &Fates, lost: &BTreeSet<String>, r
     let names = lost.iter().map(String::as_str).collect::<Vec<_>>().join(" and ");
     if fates.live > 0 {
         out.line(format_args!(
-            "{} a majority without {names}, and no need of recovery.",
+            "{} a majority without {names}, so no recovery is needed.",
             groups_have(fates.live)
         ))?;
     }

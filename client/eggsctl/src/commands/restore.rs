@@ -155,7 +155,9 @@ impl RestoreArgs {
 }
 
 async fn ask_for_line(context: &CommandContext, lines: &[BackupLine]) -> Outcome<usize> {
-    context.out.line("Several lines of backups compete, and each may have changes that the others lack:")?;
+    context.out.line(
+        "There are several diverging lines of backups, and each may have changes that the others lack:",
+    )?;
     lines.iter().try_for_each(|line| context.out.line(format_args!("  {line}")))?;
     context.out.flush()?;
     for line in lines {

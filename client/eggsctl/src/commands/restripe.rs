@@ -120,7 +120,7 @@ fn explain_spared(context: &CommandContext, job: &Job) {
         if let Some(&files) = job.files_spared.get(need.name()) {
             let files = count(files, "file", "files");
             context.out.remark(format_args!(
-                "job {} spared {files}: {} needs more redundancy",
+                "job {} skipped {files}: {} needs more redundancy",
                 job.id,
                 need.keeper()
             ));

@@ -141,13 +141,13 @@ impl ShareArgs {
         }
         context.out.flush()?;
         context.out.remark(format_args!(
-            "everybody with {needed} can read it until {}; `eggsctl share rm {}` revokes it",
+            "anyone with {needed} can read it until {}; `eggsctl share rm {}` revokes it",
             local(link.expires_at),
             link.id
         ));
         if !is_url(&address) && eggs_proto::address::is_local(&address) {
             warn(
-                "only this machine reaches that address. Never point a tunnel at it, whose visitors would be admins: start the cluster with --links-listen, and use that port",
+                "only this machine can reach that address. Never point a tunnel at it, because its visitors would be admins: start the cluster with --links-listen, and use that port",
             );
         }
         Ok(())

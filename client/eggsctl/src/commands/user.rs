@@ -229,7 +229,7 @@ fn print_login(context: &CommandContext, login: &Login, name: &str, taker: &str)
     context.out.flush()?;
     if std::io::stdout().is_terminal() {
         complain(&format!(
-            "This line is the login of {name}: send it as you would a password. `{taker}` takes it."
+            "This line is the login of {name}: send it as you would a password. Use it with `{taker}`."
         ));
     }
     Ok(())

@@ -244,7 +244,7 @@ fn fetches_of_span<'a>(told: &'a Explanation, span: &Span) -> impl Iterator<Item
 }
 
 fn end_message(fetch: &FetchTold) -> String {
-    let late = if fetch.late { ", late: others were asked too" } else { "" };
+    let late = if fetch.late { ", late: other blocks were requested too" } else { "" };
     let end = match &fetch.end {
         FetchEnd::Came => format!("fetched in {}", ms(fetch.took)),
         FetchEnd::GivenUp => format!("cancelled after {}", ms(fetch.took)),

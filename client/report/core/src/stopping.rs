@@ -66,9 +66,9 @@ impl Obstacle {
     /// Returns advice on what the operator should do.
     pub fn next_step(&self) -> &'static str {
         match self {
-            Obstacle::Listening | Obstacle::Counting => "ask again in a moment",
+            Obstacle::Listening | Obstacle::Counting => "try again in a moment",
             Obstacle::Exposed { .. } => {
-                "wait until the janitors have spread them: `eggsctl repairs` shows how far they are"
+                "wait until the janitors have spread them: `eggsctl repairs` shows the progress"
             }
             Obstacle::Replicas { .. } => "start the hosts that are down, and wait until they have caught up",
             Obstacle::Disks { .. } => {
@@ -84,14 +84,14 @@ impl Obstacle {
 impl fmt::Display for Obstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Obstacle::OutOfTouch => f.write_str("the host is not in touch with the registry"),
-            Obstacle::Listening => f.write_str("the registry has not heard all hosts yet"),
-            Obstacle::NotCreated => f.write_str("the cluster waits for its first hosts"),
+            Obstacle::OutOfTouch => f.write_str("the host is not in contact with the registry"),
+            Obstacle::Listening => f.write_str("the registry has not heard from all hosts yet"),
+            Obstacle::NotCreated => f.write_str("the cluster is waiting for its first hosts"),
             Obstacle::Replicas { groups, hosts } => {
                 let hosts = hosts.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
                 write!(f, "{} for replicas on {hosts}", count(*groups, "group waits", "groups wait"))
             }
-            Obstacle::Cut { from, to } => write!(f, "{from} and {to} do not reach each other"),
+            Obstacle::Cut { from, to } => write!(f, "{from} and {to} cannot reach each other"),
             Obstacle::Disks { first, count: 1, .. } => write!(f, "disk {first} is down or damaged"),
             Obstacle::Disks { first, count, .. } => {
                 write!(f, "{count} disks are down or damaged, such as {first}")

@@ -8,8 +8,7 @@ use super::probe;
 pub const OPEN: &str = "this cluster is open: everybody who reaches it can read, change and delete files";
 
 /// Explanation of [`eggs_client::MountWarnings::closers_unknown`]. `CLOSERS_ADVICE` gives the remedy.
-pub const CLOSERS_UNKNOWN: &str =
-    "cannot tell who closes files, so a killed program may replace older contents with half a file";
+pub const CLOSERS_UNKNOWN: &str = "cannot tell which process closes a file, so a killed program may replace older contents with half a file";
 pub const CLOSERS_ADVICE: &str = "run the mount on Linux 5.14 or later, in the pid namespace of its programs and with CAP_SYS_PTRACE (docs/use/mount.md, \"In containers\")";
 /// The next step for a mount whose login the cluster rejects.
 pub const LOGIN_ADVICE: &str = "ask an admin to extend it (`eggsctl user set NAME --expires 90d`), or put a new login of the same user \

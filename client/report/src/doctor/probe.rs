@@ -81,7 +81,7 @@ async fn ask(address: &str) -> std::io::Result<Answer> {
     let answer = String::from_utf8_lossy(&answer);
     let version = answer.split_once(VERSION).and_then(|(_, rest)| rest.split_once('"'));
     let (version, _) =
-        version.ok_or_else(|| std::io::Error::other("it does not answer as a service of EggsFS"))?;
+        version.ok_or_else(|| std::io::Error::other("it does not respond like an EggsFS service"))?;
     let is_earlier = !answer.contains(DESCRIBED);
     let version = if version == "0.1.0" && !is_earlier { "0.2.0" } else { version };
     let leads = answer.lines().filter(|line| line.starts_with(LEADS)).map(|line| line.ends_with(" 1")).max();
@@ -141,7 +141,7 @@ mod tests {
         let version = "1.2".to_owned();
         assert_eq!(versions, BTreeMap::from([(service, version.clone()), (earlier.clone(), version)]));
         assert_eq!(found_earlier, BTreeSet::from([earlier]));
-        let other_why = "it does not answer as a service of EggsFS".to_owned();
+        let other_why = "it does not respond like an EggsFS service".to_owned();
         assert_eq!(silent, BTreeMap::from([(other, other_why), (closed, "connection refused".to_owned())]));
     }
 }

@@ -98,8 +98,7 @@ impl DeploymentKind {
             ),
             Kind::NoDisks if are_disks_gone => format!("start the {unit}s with the volumes of their disks; see {look}"),
             Kind::MetadataFull => format!("grow the volume of /var/lib/eggsfs there ({PAGE}): the other hosts keep working"),
-            Kind::BlockLimit => "the limit follows memory: raise --index-memory of the hosts, by 1G for 8 million more blocks, and \
-                                 their memory limit with it. Or add hosts"
+            Kind::BlockLimit => "the limit depends on memory: raise --index-memory of the hosts, by 1G for 8 million more blocks, and their memory limit with it. Or add hosts"
                 .to_owned(),
             Kind::DrainedHost => format!(
                 "remove it ({PAGE}), or put it back into use:\n  eggsctl host drain {} --disks --undo",

@@ -92,10 +92,10 @@ impl<'a> LoanCheck<'a> {
             let wrong = match verdict {
                 // Missing loans are expected after `recover`, and are only reported otherwise.
                 LoanOutcome::Restored if self.unsure.is_empty() => {
-                    "which had no loan for it; the loan was made again"
+                    "which had no shared reference for it; the reference was restored"
                 }
                 LoanOutcome::Missing => {
-                    "which has no loan for it; run fsck as an admin to make the loan again"
+                    "which has no shared reference for it; run fsck as an admin to restore the reference"
                 }
                 LoanOutcome::LenderGone => {
                     "which is gone; `eggsctl verify -r / --history` names the files that cannot be read"
@@ -158,8 +158,7 @@ impl<'a> LoanCheck<'a> {
         for (&shard, &unsure_since) in &self.unsure {
             let trust = write_op::Op::TrustLoans(pb::TrustLoans { unsure_since });
             if !self.is_complete || if_allowed(self.upkeep.write(shard, trust).await)?.is_none() {
-                let message = "purged files keep their space until the janitor or an admin's fsck has checked all loans; \
-                               while anything is locked, that fsck needs the cluster secret";
+                let message = "purged files keep their space until the janitor or an admin's fsck has checked all shared references; while anything is locked, that fsck needs the cluster secret";
                 report.add("recovered".to_owned(), "/".to_owned(), message.to_owned());
                 return Ok(self.counts);
             }

@@ -280,7 +280,10 @@ impl FileWriter {
         let found = self.eden.end_attempt().await?;
         if found.as_ref().is_some_and(|published| published.size != self.written()) {
             self.failed = true;
-            return Err(ClientError::Invalid(format!("{}: it was published before its end", self.what)));
+            return Err(ClientError::Invalid(format!(
+                "{}: it was published before all its contents were written",
+                self.what
+            )));
         }
         Ok(found)
     }

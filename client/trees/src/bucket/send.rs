@@ -92,7 +92,7 @@ async fn check_whole(job: &BucketSyncJob, view: &View, directory: InodeId, path:
     if !job.options.delete || view.client().reads_all_of(directory).await.about(path)? {
         return Ok(());
     }
-    let why = "permission denied: your grants cover only a part of it, and the objects of the rest would be deleted";
+    let why = "permission denied: your grants cover only part of this directory, and the objects for the rest would be deleted";
     Err(Error::refused(path, why))
 }
 
@@ -255,7 +255,7 @@ impl Sender {
             Some(MergeItem::File(target, file)) if is_regular(&file) => (target, file),
             other => {
                 if other.is_some() && self.export.is_none() {
-                    self.skip(node, &name, "it is left out: a bucket has no links and special files")?;
+                    self.skip(node, &name, "it is left out: a bucket cannot store links or special files")?;
                 }
                 return if known.is_some() && !source.is_broken && job.options.delete {
                     self.handle_missing_source(key).await

@@ -85,7 +85,7 @@ impl FollowDestination {
         let guard = match key.hold(format!("process {} on {}", std::process::id(), host.trim())).await {
             Err(error) if error.is_exists() => {
                 let holder = key.get().await.about(&path)?.map(|holder| escape(&holder.value));
-                let why = format!("another follower is at work: {}", holder.unwrap_or_default());
+                let why = format!("another follower is running: {}", holder.unwrap_or_default());
                 return Err(Error::refused(&path, why));
             }
             guard => guard.about(&path)?,
@@ -112,7 +112,9 @@ impl FollowDestination {
         let Some(stored) = &record.stored else {
             let mut listing = self.directory.list(ListOptions { page: 1, ..ListOptions::default() });
             let first = listing.next().await.about(&self.path)?;
-            return Ok(first.map(|_| "it is not empty, and is not known as a copy of the source".to_owned()));
+            return Ok(
+                first.map(|_| "it is not empty, and is not known to be a copy of the source".to_owned())
+            );
         };
         let former = &stored.source;
         let source = &record.source;
@@ -123,7 +125,7 @@ impl FollowDestination {
             )));
         }
         if former.went_back_at_ns != source.went_back_at_ns {
-            return Ok(Some("the source has lost changes, by `recover` or an older copy of its data, so the copy may be newer".to_owned()));
+            return Ok(Some("the source has lost changes through `recover` or a rollback to an older copy of its data, so the copy may be newer".to_owned()));
         }
         if former.path != source.path {
             return Ok(Some(format!("it is a copy of {}, not of {}", former.path, source.path)));
@@ -139,7 +141,9 @@ impl FollowDestination {
         let trees = Trees::new(&self.trees.client).observer(first.clone());
         let compared = trees.diff(&self.path, own_until, now).await.map_err(Error::from);
         match (first.0.get(), compared) {
-            (Some(path), _) => Ok(Some(format!("it was changed since the last round, as at {path}"))),
+            (Some(path), _) => {
+                Ok(Some(format!("it was changed since the last round, for example at {path}")))
+            }
             (None, Ok(_)) => Ok(None),
             (None, Err(error)) if error.is_transient() => Err(error),
             (None, Err(error)) => {

@@ -49,7 +49,7 @@ async fn problem(client: &Client, copy: InodeId) -> Result<Option<String>> {
         return Ok(Some(stored.problem));
     }
     if directory.key(HOLDER_KEY)?.get().await?.is_none() {
-        return Ok(Some("its follower does not run".to_owned()));
+        return Ok(Some("its follower is not running".to_owned()));
     }
     let last = eggs_proto::Time(stored.own_until_ns);
     Ok((client.now().since(last) > LATE_AFTER)

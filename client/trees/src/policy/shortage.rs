@@ -37,7 +37,7 @@ pub fn shortages(policies: &Policies, disks: &[BlockServiceInfo]) -> Vec<Shortag
         };
         let usable: Vec<&BlockServiceInfo> = disks.iter().filter(usable).collect();
         if class == u32::from(CLASS_CLOUD) && usable.iter().all(|disk| flags::is_bucket(disk.flags)) {
-            let text = "no bucket takes blocks: such files cannot be written".to_owned();
+            let text = "no bucket accepts blocks: such files cannot be written".to_owned();
             warnings.extend(usable.is_empty().then_some(Shortage { prevents_writes: true, text }));
             continue;
         }
@@ -111,7 +111,7 @@ fn of_fitted(request: &FitRequest<'_>, disks: &[BlockServiceInfo]) -> Option<Sho
         _ => String::new(),
     };
     let lack = match alive {
-        0 => format!("no {class}disk takes blocks"),
+        0 => format!("no {class}disk accepts blocks"),
         _ => format!("a parity of {} needs {needed} {class}drives, there are {alive}", needed - 1),
     };
     let text = format!("{lack}: such files can neither be written nor moved to other disks");

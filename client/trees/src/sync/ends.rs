@@ -74,7 +74,7 @@ impl Location {
         };
         name.ok_or_else(|| {
             Error::invalid(
-                "the source has no name; give the full path of the destination, without a '/' at its end",
+                "the source has no name; give the full path of the destination, without a trailing '/'",
             )
         })
     }
@@ -97,7 +97,7 @@ impl ReadEnd {
         }
         Err(Error::refused(
             path,
-            "permission denied: deleting what the source lacks needs a grant for all of it",
+            "permission denied: deleting what the source lacks needs a grant for the whole source",
         ))
     }
 

@@ -197,7 +197,7 @@ impl DisplacedDirectory<'_> {
         if names.is_empty() {
             return Ok(());
         }
-        let why = format!("its {} did not come back: the former directory {fate}", names.join(" and "));
+        let why = format!("its {} could not be restored: the former directory {fate}", names.join(" and "));
         self.run.report(Event::Skipped(&Error::refused(self.path, why)))
     }
 }

@@ -261,7 +261,7 @@ impl UndeleteTree {
         let settings = client.settings_in_tree(there.inode).await.about(&node.path)?;
         let Some(ended) = settings.into_iter().find(would_end).map(Setting::name) else { return Ok(()) };
         let why = format!(
-            "replacing it would end the {ended} of a directory; undelete to another path, and publish that"
+            "replacing it would remove the {ended} of a directory; undelete to another path, and publish that"
         );
         Err(Error::refused(&node.path, why))
     }

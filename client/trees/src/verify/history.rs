@@ -48,7 +48,7 @@ impl VerifyTree {
         if found.is_none() && !has_versions {
             return Err(Error::refused(
                 path,
-                "no such file or directory, and nothing of that name was deleted",
+                "no such file or directory, and no entry with that name was deleted",
             ));
         }
         if !self.options.recursive && roots.children.iter().any(|node| !node.inode.is_anchor()) {

@@ -51,7 +51,7 @@ impl Args {
                 Ok(Client::builder().addresses(&self.shuckle).secret(secret))
             }
             (None, None) => anyhow::bail!(
-                "either --login-file or --secret-file is needed; `eggsctl user add NAME --role admin` makes a login"
+                "either --login-file or --secret-file is required; `eggsctl user add NAME --role admin` creates a login"
             ),
         }
     }
@@ -63,7 +63,7 @@ fn root(text: &str) -> Result<String, String> {
     if is_plain_path(text) && !path.is_empty() {
         return Ok(path);
     }
-    Err("a directory below / is expected, as in /volumes".to_owned())
+    Err("expected a directory below /, such as /volumes".to_owned())
 }
 
 #[cfg(test)]

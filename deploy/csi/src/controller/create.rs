@@ -170,7 +170,7 @@ impl Controller {
             None => self.pin(root, &name.clone_pin(), &origin.volume, origin.directory).await?,
         };
         if root.client.at(instant).directory(&origin.path).await?.inode() != InodeId(origin.directory) {
-            let why = format!("{} was moved while its snapshot was made", origin.path);
+            let why = format!("{} was moved while its snapshot was being taken", origin.path);
             return Err(CallError::new(Code::NotFound, why));
         }
         let from = cluster_path(&origin.path)?;

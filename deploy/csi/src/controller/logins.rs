@@ -65,7 +65,7 @@ impl Controller {
 }
 
 pub(super) fn taken(what: &str) -> CallError {
-    let why = format!("{what} exists, and this driver has not made it: choose another name for the volume");
+    let why = format!("{what} exists and was not created by this driver: choose another name for the volume");
     CallError::new(Code::FailedPrecondition, why)
 }
 

@@ -158,7 +158,7 @@ impl Controller {
         let connecting = self.client.get_or_try_init(|| self.cluster.clone().connect());
         let connected = timeout(WAIT_MAX, connecting).await;
         let client =
-            connected.map_err(|_| CallError::new(Code::Unavailable, "the cluster does not answer"))??;
+            connected.map_err(|_| CallError::new(Code::Unavailable, "the cluster is not responding"))??;
         let directory = match unless_missing(client.directory(&self.root).await)? {
             Some(directory) => directory,
             None => {

@@ -23,7 +23,7 @@ impl ResourceName {
     pub fn requested(text: &str) -> Result<ResourceName> {
         let is_banned = |c: char| c.is_control() && !matches!(c, '\t' | '\n' | '\r');
         if text.is_empty() || text.len() > REQUESTED_BYTES_MAX || text.contains(is_banned) {
-            let why = format!("a name has 1 to {REQUESTED_BYTES_MAX} bytes, and no control characters");
+            let why = format!("a name must have 1 to {REQUESTED_BYTES_MAX} bytes and no control characters");
             return Err(CallError::invalid(why));
         }
         let hashed =

@@ -76,11 +76,11 @@ impl Parameters {
                 "keep" if value == "0" => parameters.keep = Some(Duration::ZERO),
                 "keep" => {
                     parameters.keep =
-                        Some(times::parse_duration(value).map_err(|_| wrong("a time such as 7d"))?);
+                        Some(times::parse_duration(value).map_err(|_| wrong("a duration such as 7d"))?);
                 }
                 _ => {
                     let why = format!(
-                        "there is no parameter {key:?}: a volume has mode, uid, gid, files, history and keep"
+                        "unknown parameter {key:?}: a volume accepts mode, uid, gid, files, history and keep"
                     );
                     return Err(CallError::invalid(why));
                 }
@@ -112,7 +112,7 @@ impl Content {
             Some(volume_content_source::Type::Volume(source)) if !source.volume_id.is_empty() => {
                 Ok(Content::Volume(source.volume_id.clone()))
             }
-            _ => Err(CallError::invalid("the source of the contents names no snapshot and no volume")),
+            _ => Err(CallError::invalid("the content source specifies neither a snapshot nor a volume")),
         }
     }
 
@@ -141,7 +141,7 @@ impl VolumeClaim {
         let only_reads = only_reads(&request.volume_capabilities)?;
         if !request.mutable_parameters.is_empty() {
             return Err(CallError::invalid(
-                "no parameter can be changed: leave volumeAttributesClassName out",
+                "mutable parameters are not supported: omit volumeAttributesClassName",
             ));
         }
         let content = request.volume_content_source.as_ref().map(Content::parse).transpose()?;
@@ -193,7 +193,7 @@ impl SizeRange {
         let bytes = |bytes: i64| u64::try_from(bytes).map_err(|_| CallError::invalid("a size is negative"));
         let range = SizeRange { required: bytes(range.required_bytes)?, limit: bytes(range.limit_bytes)? };
         if range.limit != 0 && range.limit < range.required {
-            return Err(CallError::invalid("the limit of the size is below the required size"));
+            return Err(CallError::invalid("the size limit is below the required size"));
         }
         Ok(range)
     }
@@ -206,7 +206,7 @@ impl SizeRange {
     pub fn of_new(self, source: u64) -> Result<u64> {
         let bytes = [self.required, source, self.limit].into_iter().find(|bytes| *bytes != 0).unwrap_or(0);
         if bytes < source || !self.has(bytes) {
-            let why = format!("the source has a size of {source} bytes: ask for at least that");
+            let why = format!("the source has a size of {source} bytes: request at least that");
             return Err(CallError::new(Code::OutOfRange, why));
         }
         Ok(bytes)

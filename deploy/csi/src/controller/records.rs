@@ -107,7 +107,9 @@ impl<T: DeserializeOwned> StoredRecord<T> {
         let id = String::from_utf8_lossy(&key.name).into_owned();
         match serde_json::from_slice(&key.value) {
             Ok(record) => Ok(StoredRecord { id, record, number: key.number }),
-            Err(error) => Err(CallError::new(Code::Internal, format!("the key {id} is no record: {error}"))),
+            Err(error) => {
+                Err(CallError::new(Code::Internal, format!("the key {id} is not a valid record: {error}")))
+            }
         }
     }
 }
@@ -166,7 +168,7 @@ impl VolumesRoot {
         let read = |key: &KeyValue| {
             let name = name(str::from_utf8(&key.name).ok()?)?;
             let stored =
-                StoredRecord::read(key).inspect_err(|error| tracing::warn!(%error, "leaving out a record"));
+                StoredRecord::read(key).inspect_err(|error| tracing::warn!(%error, "skipping a record"));
             Some((name, stored.ok()?))
         };
         Ok(self.directory.keys().await?.iter().filter_map(read).collect())

@@ -69,7 +69,7 @@ impl Secrets {
             None => read(&args.service_account.join("namespace"))?,
         };
         if namespace.is_empty() || !namespace.chars().all(|c| c.is_ascii_alphanumeric() || c == '-') {
-            bail!("{namespace:?} is not the name of a namespace");
+            bail!("{namespace:?} is not a valid namespace name");
         }
         let issuers = match api.scheme() {
             "https" => {
@@ -113,8 +113,9 @@ impl Secrets {
             "type": "Opaque",
             "data": {LOGIN: data_encoding::BASE64.encode(login.to_line().as_bytes())},
         });
-        let no_namespace =
-            || CallError::new(Code::FailedPrecondition, format!("there is no namespace {}", self.namespace));
+        let no_namespace = || {
+            CallError::new(Code::FailedPrecondition, format!("namespace {} does not exist", self.namespace))
+        };
         self.send(Method::POST, &self.url, Some(secret)).await?.map(drop).ok_or_else(no_namespace)
     }
 
@@ -146,7 +147,7 @@ impl Secrets {
             _ if status.is_success() => Ok(Some(reply)),
             StatusCode::NOT_FOUND => Ok(None),
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
-                let advice = "the controller's service account must get, create and delete Secrets there";
+                let advice = "the controller's service account needs permission to get, create and delete Secrets there";
                 Err(failed(Code::PermissionDenied, format!("{why}; {advice}")))
             }
             _ => Err(failed(Code::Unavailable, why)),
@@ -160,7 +161,8 @@ fn read(file: &Path) -> anyhow::Result<String> {
 }
 
 fn api_of_pod() -> anyhow::Result<String> {
-    let variable = |name| std::env::var(name).context("this is not a pod: --kubernetes-api URL is needed");
+    let variable =
+        |name| std::env::var(name).context("not running in a pod: --kubernetes-api URL is required");
     let host = variable("KUBERNETES_SERVICE_HOST")?;
     let port = variable("KUBERNETES_SERVICE_PORT")?;
     Ok(if host.contains(':') { format!("https://[{host}]:{port}") } else { format!("https://{host}:{port}") })
@@ -169,13 +171,13 @@ fn api_of_pod() -> anyhow::Result<String> {
 /// Parses the API URL. Tokens and logins may be sent unencrypted only to this machine, for example to
 /// `kubectl proxy`.
 fn api_url(text: &str) -> anyhow::Result<Url> {
-    let url = Url::parse(text).with_context(|| format!("{text:?} is not the address of an API"))?;
+    let url = Url::parse(text).with_context(|| format!("{text:?} is not a valid API URL"))?;
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
     let is_local = host.parse().is_ok_and(|address: IpAddr| address.is_loopback());
     if url.scheme() == "https" || (url.scheme() == "http" && is_local) {
         return Ok(url);
     }
-    bail!("{text}: the API of Kubernetes needs https://, unless it is at 127.0.0.1")
+    bail!("{text}: the Kubernetes API requires https://, unless it is at 127.0.0.1")
 }
 
 #[cfg(test)]

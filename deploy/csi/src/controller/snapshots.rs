@@ -26,17 +26,19 @@ impl Controller {
         let source = &request.source_volume_id;
         VolumeId::parse(source)?;
         if let Some((key, _)) = plan::own(&request.parameters).next() {
-            return Err(CallError::invalid(format!("there is no parameter {key:?}: a snapshot has none")));
+            return Err(CallError::invalid(format!(
+                "unknown parameter {key:?}: a snapshot accepts no parameters"
+            )));
         }
         let _turn = self.turn(name.snapshot_id())?;
         let root = self.root().await?;
         let mut snapshot = match root.snapshot(&name).await? {
             Some(snapshot) if snapshot.record.is_deleted => {
-                let why = format!("an earlier {} is deleted once no volume reads it", snapshot.id);
+                let why = format!("an earlier {} will be deleted once no volume reads it", snapshot.id);
                 return Err(CallError::new(Code::Aborted, why));
             }
             Some(snapshot) if snapshot.record.volume != *source => {
-                let why = format!("a snapshot of this name exists, of {}", snapshot.record.volume);
+                let why = format!("a snapshot with this name already exists for {}", snapshot.record.volume);
                 return Err(CallError::new(Code::AlreadyExists, why));
             }
             Some(snapshot) => snapshot,
@@ -159,7 +161,7 @@ async fn begin_snapshot(
 ) -> Result<StoredRecord<SnapshotRecord>> {
     let (source, bytes) = volumes::find_source(root, volume).await?;
     if let Some(shown) = source.snapshot {
-        return Err(CallError::invalid(format!("{volume} shows {}: use that snapshot", shown.id)));
+        return Err(CallError::invalid(format!("{volume} is a view of {}: use that snapshot", shown.id)));
     }
     let record = SnapshotRecord {
         volume: source.volume,

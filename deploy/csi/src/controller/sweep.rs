@@ -28,7 +28,7 @@ impl Controller {
                     self.has_garbage.notified().await;
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "cannot look for deleted volumes, or delete all; trying again");
+                    tracing::warn!(%error, "cannot list or remove all deleted volumes; retrying");
                     let _ = tokio::time::timeout(pause, self.has_garbage.notified()).await;
                     pause = PAUSE_MAX.min(2 * pause);
                 }
@@ -78,7 +78,11 @@ impl Controller {
                 unless_missing(root.directory.rmdir(name.as_str()).await)?;
             }
             (Some(_), _) => {
-                tracing::warn!(id = volume.id, path, "the driver has not made this directory, so it stays");
+                tracing::warn!(
+                    id = volume.id,
+                    path,
+                    "keeping this directory because the driver did not create it"
+                );
             }
             (None, _) => {}
         }

@@ -90,7 +90,7 @@ impl Controller {
             VolumeId::Claimed(name) => name,
             VolumeId::Existing(path) => {
                 let why =
-                    format!("the driver has not made {path}: change its quota with `eggsctl quota set`");
+                    format!("the driver did not create {path}: change its quota with `eggsctl quota set`");
                 return Err(CallError::invalid(why));
             }
             VolumeId::Unknown => return Err(CallError::not_found(&request.volume_id)),
@@ -137,7 +137,7 @@ impl Controller {
             .and_then(|_| plan::only_reads(&request.volume_capabilities));
         let message = match checked {
             Err(error) => error.message,
-            Ok(false) if is_read_only => "a volume that shows a snapshot can only be read".to_owned(),
+            Ok(false) if is_read_only => "a volume that is a view of a snapshot is read-only".to_owned(),
             Ok(_) => String::new(),
         };
         let confirmed = message.is_empty().then(|| Confirmed {

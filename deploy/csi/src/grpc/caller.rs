@@ -34,9 +34,9 @@ impl UnixGrpcClient {
         request: &impl Message,
     ) -> Result<A, Status> {
         let exchange = Box::pin(self.exchange(path, request.encode_to_vec().into()));
-        let late = |_| Status::deadline_exceeded(format!("{} does not answer", self.socket.display()));
+        let late = |_| Status::deadline_exceeded(format!("{} is not responding", self.socket.display()));
         let reply = tokio::time::timeout(CALL_TIMEOUT, exchange).await.map_err(late)??;
-        A::decode(reply).map_err(|error| Status::internal(format!("the reply cannot be read: {error}")))
+        A::decode(reply).map_err(|error| Status::internal(format!("cannot decode the reply: {error}")))
     }
 
     async fn exchange(&self, path: &'static str, request: Bytes) -> Result<Bytes, Status> {

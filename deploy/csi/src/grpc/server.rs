@@ -66,7 +66,7 @@ impl GrpcRoutes {
     {
         let service = Arc::clone(service);
         let handler = move |request: Bytes| -> BoxFuture<'static, Result<Bytes, Status>> {
-            let unreadable = |error| Status::invalid_argument(format!("the request cannot be read: {error}"));
+            let unreadable = |error| Status::invalid_argument(format!("cannot decode the request: {error}"));
             let running = Q::decode(request).map(|request| Box::pin(call(Arc::clone(&service), request)));
             let running = running.map_err(unreadable);
             Box::pin(async move { Ok(Bytes::from(running?.await?.encode_to_vec())) })
@@ -88,7 +88,7 @@ pub fn bind(path: &Path) -> anyhow::Result<UnixListener> {
             bail!("{}: it exists, and is not a socket", context());
         }
         if std::os::unix::net::UnixStream::connect(path).is_ok() {
-            bail!("{}: another process listens there", context());
+            bail!("{}: another process is listening there", context());
         }
         std::fs::remove_file(path).with_context(context)?;
     }
@@ -153,7 +153,7 @@ impl UnixGrpcServer {
     ) -> BoxFuture<'static, Result<http::Response<tonic::body::Body>, Infallible>> {
         Box::pin(async move {
             let Some((&path, handler)) = self.routes.0.get_key_value(request.uri().path()) else {
-                let why = format!("this socket has no call {}", request.uri().path());
+                let why = format!("this socket does not implement {}", request.uri().path());
                 return Ok(Status::unimplemented(why).into_http());
             };
             let call = UnaryCall { path, handler: Arc::clone(handler), calls: Arc::clone(&self.calls) };

@@ -85,7 +85,7 @@ pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
         }
     }
     if mounter.running.values().any(RunningVolumeMount::is_only_holder) {
-        tracing::error!("no node plugin has taken the connections, so pods lose their mounts");
+        tracing::error!("no node plugin took over the connections, so pods will lose their mounts");
     }
     Ok(())
 }
@@ -117,7 +117,8 @@ impl Mounter {
 
     async fn answer(&mut self, stream: &UnixStream) -> io::Result<()> {
         let (key, descriptors) = tokio::time::timeout(EXCHANGE_TIMEOUT, link::receive(stream)).await??;
-        let folder = self.state.of_key(&key).ok_or_else(|| io::Error::other("it names no volume"))?;
+        let folder =
+            self.state.of_key(&key).ok_or_else(|| io::Error::other("the request does not name a volume"))?;
         let progress = if self.stop.is_cancelled() {
             VolumeMountStatus::Leaving
         } else {

@@ -57,7 +57,7 @@ impl MountedVolume {
         let command = |program: &Path| self.command(program, args, &record, &log);
         let status =
             eggs_mount::keep_mounted(command, args.eggsctl.clone(), GRACE, &self.held, &self.stop).await?;
-        tracing::info!(volume = record.id, %status, "the mount process has ended");
+        tracing::info!(volume = record.id, %status, "the mount process exited");
         Ok(())
     }
 

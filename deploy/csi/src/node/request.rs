@@ -81,7 +81,7 @@ fn flags<'a>(options: impl Iterator<Item = &'a str>) -> Result<Vec<String>, Stat
             flags.insert(name, format!("--{option}"));
         } else if option != "ro" && !IGNORED.split(' ').any(|known| known == option) {
             return Err(Status::invalid_argument(format!(
-                "{name:?} is not a mount option; there are ro {FLAGS}"
+                "{name:?} is not a mount option; valid options are ro {FLAGS}"
             )));
         }
     }

@@ -44,7 +44,9 @@ pub(super) async fn run(node: &NodePlugin, stop: &CancellationToken) {
         match deadline {
             Some(_) if only_here.is_empty() => return,
             Some(deadline) if Instant::now() >= deadline => {
-                return tracing::error!("no mounter has taken the connections, so pods lose their mounts");
+                return tracing::error!(
+                    "no mounter took over the connections, so pods will lose their mounts"
+                );
             }
             Some(_) => tokio::time::sleep(ROUND_INTERVAL).await,
             None => drop(stop.run_until_cancelled(tokio::time::sleep(ROUND_INTERVAL)).await),
@@ -125,7 +127,7 @@ async fn repair(volume: &NodeVolume) -> Result<(), Status> {
         volume.write(record).await?;
     }
     for (place, is_read_only) in wrong {
-        tracing::warn!(volume = before.id, place = %place.display(), "mounting a target again");
+        tracing::warn!(volume = before.id, place = %place.display(), "remounting a target");
         let source = mount.clone();
         blocking(move || binds::bind(&source, &place, is_read_only)).await?;
     }

@@ -56,14 +56,14 @@ pub(super) fn obstacle(progress: &io::Result<VolumeMountStatus>) -> Option<Strin
     Some(match progress {
         Ok(VolumeMountStatus::Serving) => return None,
         Ok(VolumeMountStatus::Starting(reason)) if reason.is_empty() => {
-            "the mount is starting, or waits for the cluster".to_owned()
+            "the mount is starting or waiting for the cluster".to_owned()
         }
         Ok(VolumeMountStatus::Starting(reason)) => format!("cannot mount: {reason}"),
         Ok(VolumeMountStatus::Storing | VolumeMountStatus::Gone) => {
-            "the former mount of the volume is ending".to_owned()
+            "the previous mount of the volume is shutting down".to_owned()
         }
         Ok(VolumeMountStatus::Leaving) => "the mounter of this node is restarting".to_owned(),
-        Err(error) => format!("the mounter of this node does not answer: {error}"),
+        Err(error) => format!("the mounter of this node is not responding: {error}"),
     })
 }
 
@@ -105,7 +105,7 @@ impl NodeVolume {
             };
             tokio::task::spawn_blocking(work).await?
         };
-        let late = |_| io::Error::new(ErrorKind::TimedOut, "the mount waits for the cluster");
+        let late = |_| io::Error::new(ErrorKind::TimedOut, "the mount is waiting for the cluster");
         tokio::time::timeout(CALL_WAIT_MAX, visiting).await.map_err(late)?
     }
 
@@ -163,7 +163,7 @@ impl NodeVolume {
             for target in record.targets.keys() {
                 if binds::ours_at(target).map_err(failed)?.is_some() {
                     return Err(Status::failed_precondition(format!(
-                        "it is still published at {}",
+                        "the volume is still published at {}",
                         target.display()
                     )));
                 }

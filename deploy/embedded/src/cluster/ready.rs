@@ -93,7 +93,7 @@ impl Cluster {
         let ready = async move {
             let joined =
                 tokio::time::timeout(limit * 2, Registry::join(&addresses, Some(secret), Some(id), &stop));
-            let silent = |_| StartError::NotReady { what: "the registry does not answer".to_owned() };
+            let silent = |_| StartError::NotReady { what: "the registry is not responding".to_owned() };
             let registry = joined.await.map_err(silent)??;
             let began = Instant::now();
             let mut deadline = began + limit;

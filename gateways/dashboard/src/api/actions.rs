@@ -144,7 +144,7 @@ fn effect(
         if !has_room(&after, policies, disk) {
             // The warning mentions no size, because its text must stay the same until the caller has accepted
             // it.
-            effect.warn("The other disks have too little room for its blocks.");
+            effect.warn("The other disks have too little free space for its blocks.");
         }
         if let Some(words) = eggs_report::stranded_files(&after, disk) {
             effect.warn(&words);
@@ -304,7 +304,7 @@ fn refusal(map: &ClusterMapReply, disk: &BlockServiceInfo, verb: Verb) -> Option
         }
         Verb::ForgetDisk if !is_empty() => Some("The disk is not empty. Drain or remove it first."),
         Verb::ForgetDisk if disk.flags & (flags::STALE | flags::LOST) == 0 => {
-            Some("The disk is still up. It can be forgotten once it was taken out.")
+            Some("The disk is still up. It can be forgotten once it has been taken out.")
         }
         _ => None,
     }

@@ -143,7 +143,7 @@ async fn move_all(
 ) -> Result<Json<Value>> {
     caller.who.need_anywhere(Role::Writer, "moving")?;
     if moves.len() > MOVES_MAX {
-        return Err(ApiErrorCode::Invalid.with(format_args!("a request has at most {MOVES_MAX} moves")));
+        return Err(ApiErrorCode::Invalid.with(format_args!("a request may have at most {MOVES_MAX} moves")));
     }
     let sender = (caller.who.clone(), state.secret.clone());
     let work = async move {

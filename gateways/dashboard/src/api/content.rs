@@ -128,7 +128,7 @@ pub(crate) async fn send_file(
         // A preview requests the beginning of a file even if the file is empty.
         Err(_) if file.size() == 0 => Selection::whole(&file),
         Err(Unsatisfiable { headers }) => {
-            let refusal = ApiErrorCode::Invalid.with("the range is beyond the file");
+            let refusal = ApiErrorCode::Invalid.with("the range is beyond the end of the file");
             return Ok((StatusCode::RANGE_NOT_SATISFIABLE, headers, refusal).into_response());
         }
     };

@@ -62,7 +62,7 @@ async fn change(
     let former = trees.former_policies(&typed.path.0).await.unwrap_or_default();
     warnings.extend(former.iter().map(|FormerPolicy { name, text, until, .. }| {
         let hours = until.since(caller.client.now()).as_secs().div_ceil(3600);
-        format!("{name}={text} still holds for {}", repairs::count(hours, "hour", "hours"))
+        format!("{name}={text} still applies for {}", repairs::count(hours, "hour", "hours"))
     }));
     warnings.extend(changed.collectable.as_ref().and_then(will_go));
     Ok(answer(&changed.policies, &warnings))
@@ -73,7 +73,7 @@ fn will_go(estimate: &Collectable) -> Option<String> {
     let names = repairs::count(estimate.names, "deleted name", "deleted names");
     let bytes = repairs::bytes(estimate.bytes);
     (estimate.names > 0)
-        .then(|| format!("{part}{names} ({bytes}) will be removed for good when this takes effect"))
+        .then(|| format!("{part}{names} ({bytes}) will be removed permanently when this takes effect"))
 }
 
 fn answer(policies: &DirectoryPolicies, warnings: &[String]) -> Json<Value> {

@@ -69,7 +69,7 @@ fn grantee(user: Option<String>, group: Option<String>) -> Result<String> {
     match (user, group) {
         (Some(user), None) => Ok(user),
         (None, Some(group)) => Ok(format!("{GROUP_PREFIX}{group}")),
-        _ => Err(ApiErrorCode::Invalid.with("either `user` or `group` is needed")),
+        _ => Err(ApiErrorCode::Invalid.with("either `user` or `group` is required")),
     }
 }
 
@@ -133,7 +133,7 @@ async fn add_key(
     caller: DashboardCaller,
     JsonBody(new): JsonBody<NewKey>,
 ) -> Result<Json<Value>> {
-    caller.who.need_anywhere(Role::Reader, "making an access key")?;
+    caller.who.need_anywhere(Role::Reader, "creating an access key")?;
     let user = new
         .user
         .as_deref()

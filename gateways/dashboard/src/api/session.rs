@@ -69,7 +69,7 @@ async fn link(
     who.check_name()?;
     // A session may not create links, because it could then outlive its expiry and its logout.
     if who.login == AuthMethod::Link {
-        return Err(ApiErrorCode::Forbidden.with("a browser cannot make links: run `eggsctl dashboard`"));
+        return Err(ApiErrorCode::Forbidden.with("a browser cannot create links: run `eggsctl dashboard`"));
     }
     let role = new.role.map_or(who.highest_role(), TypedRole::role);
     who.need_anywhere(role, "such a link")?;
@@ -105,7 +105,7 @@ async fn log_in(
     let pass = match (proof.token, proof.login) {
         (Some(token), None) => state.sessions.take_link(&token, state.secret.gate(), Instant::now())?,
         (None, Some(login)) => pass_of_login(&state, &login).await?,
-        _ => return Err(ApiErrorCode::Invalid.with("either `token` or `login` is needed")),
+        _ => return Err(ApiErrorCode::Invalid.with("either `token` or `login` is required")),
     };
     let cookie = state.sessions.log_in(pass.clone(), Instant::now())?;
     // End any earlier session now. The new cookie replaces its cookie, so it could not be ended later.
@@ -118,7 +118,7 @@ async fn log_in(
 async fn pass_of_login(state: &DashboardState, pasted: &str) -> Result<Pass> {
     let login = eggs_client::Login::parse(pasted).map_err(|why| ApiErrorCode::Invalid.with(why))?;
     if !state.secret.gate().is_closed() {
-        return Err(ApiErrorCode::Refused.with("this cluster is open: logins count once it is closed"));
+        return Err(ApiErrorCode::Refused.with("this cluster is open: logins take effect once it is closed"));
     }
     state.passes.of_login(&login).await?.ok_or_else(|| {
         audit::refused(&access::Caller::known("browser", Role::Stranger), "dashboard", "logging in");

@@ -165,7 +165,7 @@ async fn set_quota(caller: DashboardCaller, JsonBody(new): JsonBody<NewQuota>) -
     set.history_bytes = new.limit_history_bytes.applied_to(own.history_bytes);
     set.parity_min = new.min_parity.applied_to(own.parity_min);
     if set.parity_min > Some(PARITY_BLOCKS_MAX) {
-        return Err(ApiErrorCode::Invalid.with(format!("the parity is at most {PARITY_BLOCKS_MAX}")));
+        return Err(ApiErrorCode::Invalid.with(format!("the parity must be at most {PARITY_BLOCKS_MAX}")));
     }
     if let Some(limit) =
         set.history_bytes.filter(|_| set.history_bytes != own.history_bytes && !new.removes_history)

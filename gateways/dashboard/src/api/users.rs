@@ -130,7 +130,7 @@ async fn add(caller: DashboardCaller, JsonBody(user): JsonBody<NewUser>) -> Resu
     let mut settings = match (user.uid, user.gid) {
         (None, None) => UserSettings::default(),
         (Some(uid), Some(gid)) => UserSettings::default().owner(Some((uid, gid))),
-        _ => return Err(ApiErrorCode::Invalid.with("a user has both a uid and a gid, or neither")),
+        _ => return Err(ApiErrorCode::Invalid.with("a user must have both a uid and a gid, or neither")),
     };
     if user.seconds.is_some() {
         settings = settings.expiry(expiry(&caller.client, user.seconds));

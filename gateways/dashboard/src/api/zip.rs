@@ -205,7 +205,7 @@ impl Zip {
         let listing_bytes = self.memory.num_permits() - BUFFER_BYTES as usize + bytes;
         if self.members.len() == ENTRIES_MAX || listing_bytes > LISTING_BYTES_MAX {
             return Err(ApiErrorCode::Refused.with(format_args!(
-                "a zip has at most {ENTRIES_MAX} files and directories, or fewer with long paths: download this in parts"
+                "a zip can have at most {ENTRIES_MAX} files and directories, or fewer with long paths: download this in parts"
             )));
         }
         let more = Arc::clone(self.memory.semaphore()).try_acquire_many_owned(bytes as u32);

@@ -105,7 +105,7 @@ async fn list_snapshots(client: Client, snapshots: Arc<Mutex<Snapshots>>, asked_
             snapshots.listed = keys.map(|key| (key, before.get(&key).copied().unwrap_or(asked_at))).collect();
             snapshots.listed_at = Some(asked_at);
         }
-        Err(error) => tracing::debug!(%error, "cannot list the snapshots, so the past is asked for again"),
+        Err(error) => tracing::debug!(%error, "cannot list the snapshots, so cached history is not used"),
     }
 }
 

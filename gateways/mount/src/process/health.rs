@@ -41,7 +41,7 @@ impl Health {
         wait_for_locks(&mount);
         let taken = connection.has_unread().then(|| mount.requests_so_far());
         if self.backlog.lock().age(taken, Instant::now()) >= UNREAD_MAX {
-            return Err("requests of the kernel are not read");
+            return Err("kernel requests are not being read");
         }
         Ok(())
     }

@@ -100,7 +100,7 @@ impl CloserInspector {
                 .warnings
                 .send_if_modified(|warnings| !std::mem::replace(&mut warnings.closers_unknown, true))
         {
-            tracing::warn!(%error, "this mount cannot tell who closes files, so killed writers may replace older contents");
+            tracing::warn!(%error, "this mount cannot tell which process closes a file, so killed writers may replace older contents");
         }
         seen.and_then(Result::ok).unwrap_or(Closer::Unknown)
     }

@@ -76,7 +76,7 @@ impl Chunks {
                 ChunkParserState::Size | ChunkParserState::EndOfData => {
                     let end = input.iter().position(|&byte| byte == b'\n').map_or(input.len(), |at| at + 1);
                     if self.line.len() + end > LINE_BYTES_MAX {
-                        refuse!(IncompleteBody, "the body is not in aws-chunked");
+                        refuse!(IncompleteBody, "the body is not valid aws-chunked encoding");
                     }
                     self.line.extend_from_slice(&input.split_to(end));
                     if self.line.ends_with(b"\n") {
@@ -106,13 +106,13 @@ impl Chunks {
             .unwrap_or_default();
         let (size, rest) = line.split_at(line.find([';', '\r']).unwrap_or(0));
         let Ok(size) = u64::from_str_radix(size, 16) else {
-            refuse!(IncompleteBody, "the body is not in aws-chunked")
+            refuse!(IncompleteBody, "the body is not valid aws-chunked encoding")
         };
         if self.is_signed {
             if size > self.signed_bytes_max {
                 refuse!(
                     InvalidRequest,
-                    "a signed chunk has at most {SIGNED_BYTES_MAX} bytes, and no more than its body"
+                    "a signed chunk must not exceed {SIGNED_BYTES_MAX} bytes or the length of the body"
                 );
             }
             self.signed.reserve(size as usize);

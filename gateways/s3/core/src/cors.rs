@@ -54,7 +54,7 @@ pub fn origin(text: &str) -> std::result::Result<String, String> {
     };
     let is_origin = text.split_once("://").is_some_and(|(scheme, host)| is_host(scheme) && is_host(host));
     if text != "*" && (!is_origin || text.matches('*').count() > 1) {
-        return Err("an origin is like https://app.example.com, https://*.example.com or *".to_owned());
+        return Err("an origin must look like https://app.example.com, https://*.example.com or *".to_owned());
     }
     let default_port = if text.starts_with("https:") { ":443" } else { ":80" };
     Ok(text.strip_suffix(default_port).unwrap_or(&text).to_owned())
@@ -94,7 +94,10 @@ pub fn rules_xattr(rules: &[CorsBucketRule], listed: &[String]) -> Result<(Bytes
     }
     let json = serde_json::to_vec(rules).unwrap_or_default();
     if !(1..=RULES_MAX).contains(&rules.len()) || json.len() > RULES_BYTES_MAX {
-        refuse!(MalformedXML, "a bucket has 1 to {RULES_MAX} rules of CORS, in {RULES_BYTES_MAX} bytes");
+        refuse!(
+            MalformedXML,
+            "a bucket must have 1 to {RULES_MAX} CORS rules, in at most {RULES_BYTES_MAX} bytes"
+        );
     }
     rules.iter().try_for_each(|rule| check(rule, listed))?;
     Ok((RULES.into(), json.into()))
@@ -102,15 +105,15 @@ pub fn rules_xattr(rules: &[CorsBucketRule], listed: &[String]) -> Result<(Bytes
 
 fn check(rule: &CorsBucketRule, listed: &[String]) -> Result<()> {
     if rule.origins.is_empty() || rule.methods.is_empty() {
-        refuse!(MalformedXML, "a rule of CORS needs an origin and a method");
+        refuse!(MalformedXML, "a CORS rule needs an origin and a method");
     }
     if let Some(method) = rule.methods.iter().find(|method| !METHODS.contains(&method.as_str())) {
-        refuse!(InvalidRequest, "{method:?} is not a method of S3");
+        refuse!(InvalidRequest, "{method:?} is not an S3 method");
     }
     let is_name =
         |name: &str| !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_graphic() && byte != b',');
     if let Some(name) = rule.exposed.iter().find(|name| !is_name(name)) {
-        refuse!(InvalidRequest, "{name:?} is not the name of a header");
+        refuse!(InvalidRequest, "{name:?} is not a valid header name");
     }
     for origin in &rule.origins {
         if origin.matches('*').count() > 1 {

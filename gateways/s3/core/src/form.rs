@@ -86,7 +86,7 @@ impl PostForm {
     /// Records the bucket that the form was sent to, so that its policy must have a condition for the bucket.
     pub fn set_bucket(&mut self, bucket: &str) -> Result<()> {
         if self.fields.insert("bucket".to_owned(), bucket.to_owned()).is_some_and(|named| named != bucket) {
-            refuse!(AccessDenied, "the form names another bucket than its URL");
+            refuse!(AccessDenied, "the form names a different bucket than its URL");
         }
         Ok(())
     }

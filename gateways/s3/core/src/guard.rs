@@ -122,7 +122,7 @@ const ALTERNATIVES: [(&str, &str); 5] = [
     ("notification", "`eggsctl watch` reports the changes in a directory"),
     (
         "storage-class tiering",
-        "the policies of a directory say how its files are stored; see `eggsctl policy`",
+        "a directory's policies determine how its files are stored; see `eggsctl policy`",
     ),
 ];
 
@@ -199,7 +199,7 @@ impl<'a> Head<'a> {
                 self.check_v2_url()?;
                 (Signing::Url, None)
             }
-            _ if self.is_v2_url() => refuse!(InvalidArgument, "a request has only one signature"),
+            _ if self.is_v2_url() => refuse!(InvalidArgument, "a request must have only one signature"),
             (None, false) => (Signing::Anonymous, None),
             (None, true) => (Signing::Url, Some(self.signed_in_url()?)),
             (Some(value), false) if payload.starts_with("STREAMING-") => (
@@ -207,7 +207,7 @@ impl<'a> Head<'a> {
                 Some(signed_in_header(value)?),
             ),
             (Some(value), false) => (Signing::Header, Some(signed_in_header(value)?)),
-            (Some(_), true) => refuse!(InvalidArgument, "a request has only one signature"),
+            (Some(_), true) => refuse!(InvalidArgument, "a request must have only one signature"),
         };
         // `s3s` would store the frames of such a body as its contents.
         let is_chunked = payload.starts_with("STREAMING-")
@@ -215,7 +215,7 @@ impl<'a> Head<'a> {
         if is_chunked && !matches!(signing, Signing::Chunks { .. }) {
             refuse!(
                 NotImplemented,
-                "a body in aws-chunked needs the header Authorization, and a payload STREAMING-*"
+                "an aws-chunked body needs an Authorization header and a STREAMING-* payload"
             );
         }
         let Some(signed) = signed else { return Ok(signing) };
@@ -257,7 +257,10 @@ impl<'a> Head<'a> {
         let scope = self.header("authorization")?.unwrap_or_default();
         let region = scope.split('/').nth(2).unwrap_or_default();
         if !region.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-')) {
-            refuse!(AuthorizationHeaderMalformed, "a region has only small letters, digits and dashes");
+            refuse!(
+                AuthorizationHeaderMalformed,
+                "a region may contain only lowercase letters, digits and dashes"
+            );
         }
         Ok(())
     }
@@ -268,7 +271,7 @@ impl<'a> Head<'a> {
             (Some(signed), Some(_), Some(..=EXPIRES_S_MAX)) => Ok(signed),
             _ => refuse!(
                 AuthorizationQueryParametersError,
-                "a presigned URL needs all its parameters, and lasts at most {EXPIRES_S_MAX} seconds"
+                "a presigned URL needs all its parameters, and may be valid for at most {EXPIRES_S_MAX} seconds"
             ),
         }
     }
@@ -303,7 +306,7 @@ impl<'a> Head<'a> {
         for (header, value) in self.headers {
             // `s3s` would panic when it decodes this word.
             if header.starts_with("x-amz-meta-") && value.split_whitespace().any(|word| word == "=?=") {
-                refuse!(InvalidArgument, "the header {header} is not valid by RFC 2047");
+                refuse!(InvalidArgument, "the header {header} is not valid RFC 2047 encoding");
             }
             let is_promise = lists(GUARANTEE_HEADERS, header, value)
                 || changes && lists(WRITE_GUARANTEE_HEADERS, header, value);
@@ -339,7 +342,10 @@ fn signed_in_header(authorization: &str) -> Result<&str> {
     match (lists.next().and_then(|list| list.split(',').next()), lists.next()) {
         (Some(signed), None) => Ok(signed),
         _ => {
-            refuse!(AuthorizationHeaderMalformed, "the header Authorization needs one list of signed headers")
+            refuse!(
+                AuthorizationHeaderMalformed,
+                "the Authorization header needs exactly one list of signed headers"
+            )
         }
     }
 }

@@ -31,7 +31,7 @@ pub fn bucket(domains: &[String], host: &str) -> Result<Option<String>> {
         domains.iter().filter_map(|domain| name.strip_suffix(domain.as_str())?.strip_suffix('.'));
     match candidates.min_by_key(|bucket| bucket.len()) {
         Some(bucket) if !key::is_bucket(bucket) => {
-            refuse!(InvalidBucketName, "the host does not begin with the name of a bucket")
+            refuse!(InvalidBucketName, "the host does not begin with a valid bucket name")
         }
         bucket => Ok(bucket.map(str::to_owned)),
     }

@@ -27,7 +27,7 @@ impl Key {
     pub fn parse(key: &str) -> Result<Key> {
         let (directories, file) = split(key)?;
         if key.is_empty() || key.len() > KEY_BYTES_MAX {
-            refuse!(KeyTooLongError, "a key has 1 to {KEY_BYTES_MAX} bytes");
+            refuse!(KeyTooLongError, "a key must have 1 to {KEY_BYTES_MAX} bytes");
         }
         Ok(Key { directories, file: (!file.is_empty()).then(|| name(file)).transpose()? })
     }
@@ -45,7 +45,7 @@ fn name(text: &str) -> Result<Bytes> {
     if !is_name(text) {
         refuse!(
             InvalidArgument,
-            "keys are paths: a name between slashes has 1 to {NAME_BYTES_MAX} bytes, none of them 0 or 1, and is not ., .. or {UPLOADS}"
+            "keys are paths: each name between slashes must have 1 to {NAME_BYTES_MAX} bytes, none of them 0 or 1, and must not be ., .. or {UPLOADS}"
         );
     }
     Ok(Bytes::copy_from_slice(text.as_bytes()))

@@ -130,19 +130,19 @@ impl BucketLifecycleRule {
 
     fn check(&self) -> Result<()> {
         if self.id.chars().count() > ID_CHARS_MAX {
-            refuse!(InvalidArgument, "the ID of a rule has at most {ID_CHARS_MAX} characters");
+            refuse!(InvalidArgument, "a rule ID may have at most {ID_CHARS_MAX} characters");
         }
         if self.prefix.len() > KEY_BYTES_MAX {
-            refuse!(InvalidArgument, "a prefix has at most {KEY_BYTES_MAX} bytes");
+            refuse!(InvalidArgument, "a prefix may have at most {KEY_BYTES_MAX} bytes");
         }
         if self.all_days().contains(&Some(0)) {
-            refuse!(InvalidArgument, "a number of days is at least 1");
+            refuse!(InvalidArgument, "a number of days must be at least 1");
         }
         if !self.has_action() {
             refuse!(InvalidRequest, "a rule needs at least one action");
         }
         if self.expire_days.is_some() && self.ends_markers == Some(true) {
-            refuse!(MalformedXML, "an Expiration has either Days or ExpiredObjectDeleteMarker");
+            refuse!(MalformedXML, "an Expiration may have Days or ExpiredObjectDeleteMarker, but not both");
         }
         if WORDS.into_iter().any(|word| self.sets(word)) && !key::split(&self.prefix)?.1.is_empty() {
             refuse!(
@@ -177,7 +177,10 @@ impl Configuration {
         }
         configuration.name_rules();
         if configuration.to_xattr().1.len() > NOTE_BYTES_MAX {
-            refuse!(InvalidArgument, "the rules of a bucket have at most {NOTE_BYTES_MAX} bytes: use fewer");
+            refuse!(
+                InvalidArgument,
+                "the rules of a bucket may take at most {NOTE_BYTES_MAX} bytes: use fewer rules"
+            );
         }
         Ok(configuration)
     }

@@ -55,7 +55,7 @@ impl RequestedObjectLock {
         now: Time,
     ) -> Result<Option<RequestedObjectLock>> {
         if !matches!(legal_hold, None | Some("ON" | "OFF")) {
-            refuse!(InvalidArgument, "x-amz-object-lock-legal-hold is ON or OFF");
+            refuse!(InvalidArgument, "x-amz-object-lock-legal-hold must be ON or OFF");
         }
         let has_legal_hold = legal_hold == Some("ON");
         let until = match (retention.mode, retention.until) {
@@ -63,11 +63,11 @@ impl RequestedObjectLock {
             (None, None) => Time::ZERO,
             (Some(COMPLIANCE | GOVERNANCE), Some(until)) => in_future(until, now)?,
             (Some(_), Some(_)) => {
-                refuse!(InvalidArgument, "x-amz-object-lock-mode is COMPLIANCE or GOVERNANCE")
+                refuse!(InvalidArgument, "x-amz-object-lock-mode must be COMPLIANCE or GOVERNANCE")
             }
             _ => refuse!(
                 InvalidArgument,
-                "x-amz-object-lock-mode and x-amz-object-lock-retain-until-date go together"
+                "x-amz-object-lock-mode and x-amz-object-lock-retain-until-date must be given together"
             ),
         };
         check_enabled(policy)?;
@@ -101,7 +101,7 @@ impl RequestedRetention<'_> {
             (Some(COMPLIANCE | GOVERNANCE), Some(until)) => Some(in_future(until, now)?),
             _ => refuse!(
                 MalformedXML,
-                "a retention has the Mode COMPLIANCE or GOVERNANCE, and a RetainUntilDate"
+                "a retention needs the Mode COMPLIANCE or GOVERNANCE, and a RetainUntilDate"
             ),
         };
         let is_weaker = self.mode != Some(COMPLIANCE) || until < Some(Time(state.locked_until));
@@ -122,11 +122,11 @@ impl Period {
             (Some(COMPLIANCE | GOVERNANCE), None, Some(years)) => Period::Years(years),
             _ => refuse!(
                 MalformedXML,
-                "a default retention has the Mode COMPLIANCE or GOVERNANCE, and either Days or Years"
+                "a default retention needs the Mode COMPLIANCE or GOVERNANCE, and either Days or Years"
             ),
         };
         if !(1..=DAYS_MAX).contains(&period.days()) {
-            refuse!(InvalidRetentionPeriod, "a default retention lasts from one day to 100 years");
+            refuse!(InvalidRetentionPeriod, "a default retention must be between one day and 100 years");
         }
         Ok(period)
     }
@@ -161,7 +161,7 @@ pub fn legal_hold(status: Option<&str>) -> Result<bool> {
     match status {
         Some("ON") => Ok(true),
         Some("OFF") => Ok(false),
-        _ => refuse!(MalformedXML, "the Status of a legal hold is ON or OFF"),
+        _ => refuse!(MalformedXML, "the Status of a legal hold must be ON or OFF"),
     }
 }
 

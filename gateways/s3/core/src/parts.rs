@@ -43,7 +43,7 @@ impl fmt::Display for UploadId {
 /// Returns the name of a part's file. Names sort by number.
 pub fn name(number: i32) -> Result<String> {
     if !(1..=NUMBER_MAX).contains(&number) {
-        refuse!(InvalidArgument, "a part number is from 1 to {NUMBER_MAX}");
+        refuse!(InvalidArgument, "a part number must be between 1 and {NUMBER_MAX}");
     }
     Ok(format!("{number:05}"))
 }
@@ -77,7 +77,7 @@ pub fn copied_range(header: Option<&str>, size: u64) -> Result<Range<u64>> {
     match ends.and_then(|(first, last)| first.parse::<u64>().ok().zip(last.parse().ok())) {
         Some((first, last)) if first <= last && last < size => Ok(first..last + 1),
         Some((first, last)) if first <= last => refuse!(InvalidRange, "the source has {size} bytes"),
-        _ => refuse!(InvalidArgument, "x-amz-copy-source-range has the form bytes=first-last"),
+        _ => refuse!(InvalidArgument, "x-amz-copy-source-range must have the form bytes=first-last"),
     }
 }
 

@@ -238,7 +238,10 @@ pub fn user_xattrs(metadata: impl IntoIterator<Item = (String, String)>) -> Resu
         .collect::<Xattrs>();
     let bytes: usize = xattrs.iter().map(|(name, value)| name.len() - USER.len() + value.len()).sum();
     if bytes > METADATA_BYTES_MAX || xattrs.iter().any(|(name, _)| name.len() > crate::key::NAME_BYTES_MAX) {
-        refuse!(MetadataTooLarge, "metadata has at most {METADATA_BYTES_MAX} bytes, and its names 250");
+        refuse!(
+            MetadataTooLarge,
+            "metadata may have at most {METADATA_BYTES_MAX} bytes, and each name at most 250"
+        );
     }
     xattrs.extend(properties::noted(&xattrs));
     Ok(xattrs)

@@ -106,7 +106,7 @@ impl Bucket {
         if result.is_err() {
             for (directory, former) in progress.changed.into_iter().rev() {
                 if let Err(error) = self.set_lifetime_values(directory, &former).await {
-                    tracing::warn!(%error, %directory, "a lifecycle that has failed leaves a policy behind");
+                    tracing::warn!(%error, %directory, "cannot roll back a policy after a failed lifecycle update");
                 }
             }
         }

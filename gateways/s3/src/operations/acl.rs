@@ -61,7 +61,9 @@ pub async fn put(call: &mut OperationContext, input: PutBucketAclInput) -> S3Res
     let acl = match (input.acl, input.access_control_policy) {
         (Some(name), None) => Acl::named(name.as_str())?,
         (None, Some(listed)) => Acl::listed(&listed.grants.unwrap_or_default(), &call.caller.key.key.user),
-        _ => return Err(s3_error!(InvalidRequest, "an ACL is either in x-amz-acl or in the body")),
+        _ => {
+            return Err(s3_error!(InvalidRequest, "an ACL must be given either in x-amz-acl or in the body"));
+        }
     };
     let callers = &call.key.callers;
     match acl {
@@ -85,7 +87,7 @@ impl Acl {
             "private" => Ok(Acl::Private),
             "public-read" => Ok(Acl::PublicRead),
             _ if OTHER_CANNED.contains(&name) => Ok(Acl::Other),
-            _ => Err(s3_error!(InvalidArgument, "S3 has no ACL of this name")),
+            _ => Err(s3_error!(InvalidArgument, "S3 has no ACL with this name")),
         }
     }
 

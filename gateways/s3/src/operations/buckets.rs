@@ -87,7 +87,7 @@ pub async fn create(call: &mut OperationContext, input: CreateBucketInput) -> S3
     if !is_valid && bucket.reach(&[], false).await.is_err() {
         return Err(s3_error!(
             InvalidBucketName,
-            "a new bucket's name has 3 to 63 small letters, digits, dots and dashes"
+            "a new bucket's name must have 3 to 63 lowercase letters, digits, dots and dashes"
         ));
     }
     let has_lock = input.object_lock_enabled_for_bucket == Some(true);

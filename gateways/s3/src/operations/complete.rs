@@ -110,7 +110,7 @@ async fn complete_once(
             writer.limit_spans(span_limit);
             let mut writer = compose(writer, &upload, &ranges).await?;
             if writer.sum().await.s3()? != record.of {
-                return Err(s3_error!(InvalidPart, "the parts do not have the bytes that their records say"));
+                return Err(s3_error!(InvalidPart, "the contents of the parts do not match their records"));
             }
             let is_given = |name: &[u8]| is_metadata(name) || name == TAGS.as_bytes();
             let given = upload.object.metadata.xattrs.iter().filter(|(name, _)| is_given(name)).cloned();
@@ -152,7 +152,7 @@ fn output(
 }
 
 fn invalid(number: i32) -> S3Error {
-    s3_error!(InvalidPart, "part {number} does not exist, or has another ETag or checksum")
+    s3_error!(InvalidPart, "part {number} does not exist, or has a different ETag or checksum")
 }
 
 /// Returns the parts that the request lists.
@@ -219,7 +219,13 @@ fn describe(
         .clone()
         .or_else(|| claimed.as_ref().map(|(algorithm, _)| Sum(*algorithm, "FULL_OBJECT".to_owned())));
     if let Some(Sum(algorithm, kind)) = wanted {
-        let lacking = || s3_error!(InvalidRequest, "the parts do not give such an {}", algorithm.header());
+        let lacking = || {
+            s3_error!(
+                InvalidRequest,
+                "the requested {} cannot be computed from the parts",
+                algorithm.header()
+            )
+        };
         values =
             parts.iter().map(|part| value_of(part, algorithm)).collect::<Option<_>>().ok_or_else(lacking)?;
         let sum = if kind == "COMPOSITE" {
@@ -235,7 +241,7 @@ fn describe(
         if !claimed.is_none_or(is_same)
             || input.checksum_type.as_ref().is_some_and(|asked| asked.as_str() != kind)
         {
-            return Err(s3_error!(BadDigest, "the object would have another checksum"));
+            return Err(s3_error!(BadDigest, "the object would have a different checksum"));
         }
         record.sum = Some(sum);
     }

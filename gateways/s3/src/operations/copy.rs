@@ -93,7 +93,7 @@ fn replaces(call: &OperationContext, directive: &str) -> S3Result<bool> {
     match call.header(directive) {
         None | Some("COPY") => Ok(false),
         Some("REPLACE") => Ok(true),
-        Some(_) => Err(s3_error!(InvalidArgument, "{directive} is COPY or REPLACE")),
+        Some(_) => Err(s3_error!(InvalidArgument, "{directive} must be COPY or REPLACE")),
     }
 }
 

@@ -15,7 +15,7 @@ async fn directory(call: &OperationContext, bucket: &str) -> S3Result<InodeId> {
 pub async fn get(call: &mut OperationContext, input: GetBucketCorsInput) -> S3Result<GetBucketCorsOutput> {
     let directory = call.bucket(&input.bucket).await?.reach(&[], false).await?.metadata;
     let rules = directory.and_then(|directory| cors::rules(&directory.xattrs));
-    let rules = rules.ok_or_else(|| s3_error!(NoSuchCORSConfiguration, "the bucket has no rules of CORS"))?;
+    let rules = rules.ok_or_else(|| s3_error!(NoSuchCORSConfiguration, "the bucket has no CORS rules"))?;
     let shown = rules.into_iter().map(|rule| CORSRule {
         id: rule.id,
         allowed_origins: rule.origins,

@@ -58,7 +58,7 @@ pub async fn many(call: &mut OperationContext, input: DeleteObjectsInput) -> S3R
     let bucket = call.bucket(&input.bucket).await?;
     let objects = &input.delete.objects;
     if objects.len() > ITEMS_MAX {
-        return Err(s3_error!(MalformedXML, "a request deletes at most {ITEMS_MAX} keys"));
+        return Err(s3_error!(MalformedXML, "a request may delete at most {ITEMS_MAX} keys"));
     }
     bucket.top().await?;
     let mut deleted = Vec::new();

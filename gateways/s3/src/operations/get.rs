@@ -114,7 +114,7 @@ fn describe(
     let kind = object.sum().kind();
     let range = match (range, part) {
         (Some(_), Some(_)) => {
-            return Err(s3_error!(InvalidRequest, "a request has either Range or partNumber"));
+            return Err(s3_error!(InvalidRequest, "a request may have Range or partNumber, but not both"));
         }
         (Some(range), None) if range.is_empty() => return Err(unsatisfiable(size)),
         (Some(range), None) => {

@@ -94,17 +94,17 @@ fn is_midnight(date: &Timestamp) -> bool {
 /// Rejects what S3 also rejects. The core checks the rest.
 fn check_form(rule: &LifecycleRule) -> S3Result<()> {
     if ![ExpirationStatus::ENABLED, ExpirationStatus::DISABLED].contains(&rule.status.as_str()) {
-        return Err(s3_error!(MalformedXML, "the Status of a rule is Enabled or Disabled"));
+        return Err(s3_error!(MalformedXML, "the Status of a rule must be Enabled or Disabled"));
     }
     let filter = rule.filter.as_ref();
     let in_filter = filter.and_then(|filter| filter.prefix.as_ref());
     let in_and = filter.and_then(|filter| filter.and.as_ref()?.prefix.as_ref());
     let prefixes = [rule.prefix.as_ref(), in_filter, in_and].into_iter().flatten();
     if prefixes.filter(|prefix| !prefix.is_empty()).count() > 1 {
-        return Err(s3_error!(MalformedXML, "a rule has only one Prefix"));
+        return Err(s3_error!(MalformedXML, "a rule may have only one Prefix"));
     }
     if !dates(rule).all(is_midnight) {
-        return Err(s3_error!(InvalidArgument, "a Date is at midnight UTC"));
+        return Err(s3_error!(InvalidArgument, "a Date must be at midnight UTC"));
     }
     Ok(())
 }

@@ -61,7 +61,7 @@ async fn page(
     // This parameter and this restriction come from Ceph. The parameter allows any order, so sorted output is
     // fine.
     if !query.delimiter.is_empty() && call.query.iter().any(|(name, _)| name == "allow-unordered") {
-        return Err(s3_error!(InvalidArgument, "allow-unordered does not go with a delimiter"));
+        return Err(s3_error!(InvalidArgument, "allow-unordered cannot be used with a delimiter"));
     }
     let _turn = call.turn_to_list().await?;
     let (items, has_more) = call.bucket(bucket).await?.list(query.clone()).await?;
@@ -121,8 +121,9 @@ pub async fn second_form(
     )?;
     if let Some(token) = input.continuation_token.as_ref().filter(|token| !token.is_empty()) {
         let after = BASE64URL_NOPAD.decode(token.as_bytes()).ok().and_then(|key| String::from_utf8(key).ok());
-        query.after = after
-            .ok_or_else(|| s3_error!(InvalidArgument, "the continuation token is not of this gateway"))?;
+        query.after = after.ok_or_else(|| {
+            s3_error!(InvalidArgument, "the continuation token was not issued by this gateway")
+        })?;
     }
     let page =
         page(call, &input.bucket, &query, call.owner().filter(|_| input.fetch_owner == Some(true))).await?;

@@ -51,7 +51,7 @@ fn date_of(state: pb::VersionState) -> Option<Timestamp> {
 fn asked_under(call: &OperationContext, policy: Option<u64>) -> S3Result<Option<RequestedObjectLock>> {
     let header = |name| call.header(name).filter(|value| !value.is_empty());
     let date = header(UNTIL).map(|text| Timestamp::parse(TimestampFormat::DateTime, text)).transpose();
-    let date = date.map_err(|_| s3_error!(InvalidArgument, "{UNTIL} is not a date of ISO 8601"))?;
+    let date = date.map_err(|_| s3_error!(InvalidArgument, "{UNTIL} is not an ISO 8601 date"))?;
     let retention = RequestedRetention { mode: header(MODE), until: date.as_ref().map(time_of) };
     RequestedObjectLock::of(retention, header(LEGAL_HOLD), policy, call.caller.client.date()).s3()
 }

@@ -47,7 +47,7 @@ pub async fn object(call: &mut OperationContext, input: PutObjectInput) -> S3Res
         if conditions.limit_writes() {
             return Err(s3_error!(
                 NotImplemented,
-                "a key that ends with a slash cannot be written on a condition"
+                "a key that ends with a slash cannot be written conditionally"
             ));
         }
 
@@ -104,7 +104,7 @@ pub async fn part(call: &mut OperationContext, input: UploadPartInput) -> S3Resu
     if let Some(Sum(algorithm, _)) = upload.object.record.sum
         && *claims.algorithm.get_or_insert(algorithm) != algorithm
     {
-        return Err(s3_error!(InvalidRequest, "the parts of this upload have {}", algorithm.header()));
+        return Err(s3_error!(InvalidRequest, "the parts of this upload must use {}", algorithm.header()));
     }
     let (_reserved, span_limit) = reserve(call, &upload.directory, size).await?;
     let mut writer = room::begin_part(&bucket, &upload, &name, size).await?;
@@ -136,7 +136,9 @@ fn size(call: &OperationContext) -> S3Result<u64> {
     };
     match call.header(name).and_then(|size| size.parse().ok()) {
         Some(size @ ..=BODY_BYTES_MAX) => Ok(size),
-        Some(_) => Err(s3_error!(EntityTooLarge, "one request has at most 5 GiB; use a multipart upload")),
+        Some(_) => {
+            Err(s3_error!(EntityTooLarge, "one request may carry at most 5 GiB; use a multipart upload"))
+        }
         None => Err(s3_error!(MissingContentLength, "the header {name} is missing")),
     }
 }
@@ -157,7 +159,7 @@ async fn receive(
 ) -> S3Result<Sums> {
     let mut body = body.ok_or_else(|| s3_error!(IncompleteBody))?;
     let mut left = size(call)?;
-    let wrong_size = || s3_error!(IncompleteBody, "the body does not have the length that its headers say");
+    let wrong_size = || s3_error!(IncompleteBody, "the length of the body does not match its headers");
     let mut hashing = Hashing::Idle(Box::new(Hasher::new(claims.algorithm)));
     let mut batch = Vec::new();
     let mut batch_bytes = 0;

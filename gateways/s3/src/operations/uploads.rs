@@ -135,7 +135,7 @@ fn wanted_sum(call: &OperationContext) -> S3Result<Option<Sum>> {
         _ => {
             return Err(s3_error!(
                 InvalidRequest,
-                "this x-amz-checksum-type does not go with {}",
+                "this x-amz-checksum-type cannot be used with {}",
                 algorithm.name()
             ));
         }

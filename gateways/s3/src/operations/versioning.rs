@@ -50,12 +50,12 @@ fn asked_change(configuration: &VersioningConfiguration) -> S3Result<VersioningC
                 "MFA delete is not supported; object lock protects versions"
             ));
         }
-        Some(_) => return Err(s3_error!(MalformedXML, "MfaDelete is Enabled or Disabled")),
+        Some(_) => return Err(s3_error!(MalformedXML, "MfaDelete must be Enabled or Disabled")),
     }
     match configuration.status.as_ref().map(BucketVersioningStatus::as_str) {
         Some(BucketVersioningStatus::ENABLED) => Ok(VersioningChange::On),
         Some(BucketVersioningStatus::SUSPENDED) => Ok(VersioningChange::Suspend),
-        Some(_) => Err(s3_error!(MalformedXML, "Status is Enabled or Suspended")),
+        Some(_) => Err(s3_error!(MalformedXML, "Status must be Enabled or Suspended")),
         None => Err(s3_error!(IllegalVersioningConfigurationException, "Status is missing")),
     }
 }

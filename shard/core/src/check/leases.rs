@@ -64,7 +64,7 @@ impl Checker<'_> {
         self.decode::<pb::ChangedRow>(&what, value);
         let row = self.try_get_row::<pb::LocksRow>(&schema::locks_key(file))?.unwrap_or_default();
         let is_claimed = row.held.iter().chain(&row.queue).any(|claim| claim.lease == lease);
-        self.require(is_claimed, "LE-4", format_args!("{what} has no lock of it"));
+        self.require(is_claimed, "LE-4", format_args!("{what} has no lock from that lease"));
         Ok(())
     }
 

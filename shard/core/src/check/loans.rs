@@ -89,7 +89,7 @@ impl Checker<'_> {
             let row = pb::PiecesRow::decode(value).unwrap_or_default();
             has_gap |= row.offset != found.size;
             for piece in &row.pieces {
-                let size = sizes.get(&piece.lender).ok_or("is of a lender that is not listed");
+                let size = sizes.get(&piece.lender).ok_or("refers to a lender that is not listed");
                 let why = size.and_then(|&size| pieces::validate(piece, size)).err();
                 wrong = wrong.or(why.map(|why| (found.size, why)));
                 unused.remove(&piece.lender);

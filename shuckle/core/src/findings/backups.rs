@@ -44,11 +44,13 @@ fn none_on_disks(backups: &BackupSummary) -> Option<Finding> {
         return None;
     }
     let age = backups.disks().filter_map(|place| place.age).min();
-    let title =
-        format!("no disk has got a backup of the metadata for {}", words(age.unwrap_or(backups.stalled)));
+    let title = format!(
+        "no disk has received a backup of the metadata for {}",
+        words(age.unwrap_or(backups.stalled))
+    );
     let text = with_problem(&title, backups.disks());
     let advice = format!(
-        "check that a janitor of this version runs, and that the disks have room. `{STATUS}` shows each place"
+        "check that a janitor of this version is running, and that the disks have free space. `{STATUS}` shows each backup location"
     );
     let finding = if backups.is_overdue {
         Finding::critical(Kind::BackupOverdue, State::Degraded, text, advice)
@@ -70,7 +72,7 @@ fn late_disks(backups: &BackupSummary) -> Option<Finding> {
     let title =
         format!("the backup on {} is late", names(&all.iter().map(String::as_str).collect::<BTreeSet<_>>()));
     let text = with_problem(&title, late.iter().copied());
-    let finding = Finding::degraded(Kind::BackupLate, text, format!("`{STATUS}` shows each place"))
+    let finding = Finding::degraded(Kind::BackupLate, text, format!("`{STATUS}` shows each backup location"))
         .degrading_only_if(late.iter().any(|place| !place.problem.is_empty()))
         .on_hosts(late.iter().map(|place| &place.host))
         .with_title(title)
@@ -94,22 +96,24 @@ fn too_few_places(map: &pb::ClusterMapReply, backups: &BackupSummary) -> Option<
         "backups go to {}, although {possible} could have them",
         count(places as u64, "disk", "disks")
     );
-    let advice =
-        format!("the janitor's log says why it cannot use another disk. `{STATUS}` shows each place");
+    let advice = format!(
+        "the janitor's log says why it cannot use another disk. `{STATUS}` shows each backup location"
+    );
     Some(Finding::new(Kind::BackupPlaces, Severity::Warning, text, advice).with_command(STATUS))
 }
 
 fn bucket(place: &BackupLocationStatus) -> Option<Finding> {
     let path = &place.path;
     let advice = format!(
-        "check that the hosts reach {path}, and that their line is fast enough. `{STATUS}` shows how far it is"
+        "check that the hosts can reach {path}, and that their connection is fast enough. `{STATUS}` shows the progress"
     );
     let is_failing = !place.problem.is_empty();
     // A janitor that has just started may not have read the bucket yet.
     let finding = if place.tried_for < LATE_AFTER {
         return None;
     } else if place.is_late {
-        let title = format!("{path} has got no backup for {}", words(place.age.unwrap_or(place.tried_for)));
+        let title =
+            format!("{path} has received no backup for {}", words(place.age.unwrap_or(place.tried_for)));
         let text = with_problem(&title, [place].into_iter());
         Finding::degraded(Kind::BackupLate, text, advice).with_title(title)
     } else if place.complete_at.is_unset() {
@@ -140,7 +144,8 @@ fn failed_drill(drill: &Drill) -> Option<Finding> {
     }
     let command = "eggsctl backup verify";
     let title = format!("the last trial restore, from {}, has failed", drill.place);
-    let advice = format!("`eggsctl backup now` makes a new backup. This stays until `{command}` passes");
+    let advice =
+        format!("`eggsctl backup now` makes a new backup. This finding remains until `{command}` passes");
     let finding = Finding::degraded(Kind::DrillFailed, format!("{title}: {}", drill.problem), advice);
     Some(finding.with_title(title).with_command(command))
 }

@@ -18,7 +18,7 @@ const REPLACED_DISKS_MIN: usize = 2;
 
 /// Local addresses most likely mean `eggsctl up`, but the daemons can listen there, too.
 const RESTART_LOCAL: &str = "restart `eggsctl up` (or eggs-blockd, if you run that)";
-const USED_AGAIN: &str = "they are used again without a command";
+const USED_AGAIN: &str = "they are used again automatically";
 
 pub(super) fn find(map: &ClusterMapReply) -> Vec<Finding> {
     let mut found = Vec::from_iter(none_usable(map));
@@ -130,8 +130,7 @@ pub(super) fn how_to_bring_back(disks: &[&BlockServiceInfo]) -> &'static str {
 }
 
 fn missing_buckets(buckets: &[&BlockServiceInfo]) -> Finding {
-    let advice = "check the provider and the credentials, and that a host has the bucket as a --disk. \
-                  Do not remove it: files may be only there";
+    let advice = "check the provider and the credentials, and that a host has the bucket as a --disk. Do not remove it: it may hold the only copy of some files";
     Finding::degraded(Kind::DisksDown, text(buckets, "down"), advice)
         .with_title(title(buckets, "unreachable"))
 }

@@ -125,7 +125,7 @@ fn newer_backup(map: &pb::ClusterMapReply, newer: pb::NewerBackup) -> Finding {
         None => format!("disk {}", BlockServiceId(newer.block_service)),
     };
     let advice = format!(
-        "to get them back, stop all hosts and run `eggsctl restore`; to give them up, run `{command}`"
+        "to get them back, stop all hosts and run `eggsctl restore`; to discard them, run `{command}`"
     );
     let text = format!("{doubt} (on {place}), so {WAITS}: {advice}");
     let unexpected = map.backup_settings.as_ref().and_then(pb::BackupSettings::unexpected_newer);
@@ -134,7 +134,7 @@ fn newer_backup(map: &pb::ClusterMapReply, newer: pb::NewerBackup) -> Finding {
 
 fn unreviewed(doubt: Doubt, restore: pb::UnreviewedRestore) -> Finding {
     let command = doubt.command();
-    let text = format!("{doubt}: until `{command}`, {WAITS}, and no missing disk is given up");
+    let text = format!("{doubt}: until `{command}`, {WAITS}, and no missing disk is written off");
     let mut advice = "bring back all disks that still exist, and check the files. Users, logins, keys, grants and share links that were \
                       revoked after the backup are back: see `eggsctl user ls` and `eggsctl share ls`"
         .to_owned();
@@ -154,7 +154,7 @@ fn single_clock_jumps(map: &pb::ClusterMapReply) -> impl Iterator<Item = Finding
     let by_host = leapt.map(|store| (&store.host, store.clock_leap_seconds)).collect::<BTreeMap<_, _>>();
     by_host.into_iter().map(|(host, seconds)| {
         let text = format!(
-            "the clock of host {host} has jumped {}: it goes by the time of the others",
+            "the clock of host {host} has jumped {}: it uses the time of the other hosts",
             clock_jump_text(seconds)
         );
         Finding::degraded(Kind::ClockLeap, text, "synchronize it, with chrony or systemd-timesyncd")

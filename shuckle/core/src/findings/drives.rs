@@ -106,8 +106,7 @@ fn written_off(map: &pb::ClusterMapReply, hardware: &Hardware) -> Option<Finding
         format!("files cannot survive the loss of {} without {}", shortfall(now, goal), disks::places(&gone));
     let command = format!("eggsctl disk remove --yes {}", disks::ids(&gone));
     let advice = format!(
-        "if the disks are intact, {}: they are used again without a command. Otherwise add new ones\n\
-         to go on with less redundancy:\n  {command}",
+        "if the disks are intact, {}: they are used again automatically. Otherwise add new ones\nto continue with less redundancy:\n  {command}",
         disks::how_to_bring_back(&gone)
     );
     let finding = Finding::degraded(Kind::DiskNeeded, text, advice).on_disks(&gone);
@@ -169,11 +168,11 @@ fn too_few(hardware: &Hardware) -> Option<Finding> {
     };
     if losses == 0 {
         let advice =
-            "add a drive of about the same size: existing files then get a second copy by themselves";
+            "add a drive of about the same size: existing files then get a second copy automatically";
         return Some(Finding::new(Kind::TooFewDrives, Severity::Note, text, advice));
     }
     let advice = format!(
-        "add a drive: existing files then get more redundancy by themselves. `eggsctl disk set-losses {}` asks for less",
+        "add a drive: existing files then get more redundancy automatically. `eggsctl disk set-losses {}` asks for less",
         drives - 1
     );
     Some(Finding::degraded(Kind::TooFewDrives, text, advice))

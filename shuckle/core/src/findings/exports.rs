@@ -25,7 +25,7 @@ pub(super) fn behind(export: &pb::Export) -> Finding {
         // This is only a warning: a user or expiry may have emptied the directory on purpose, and any writer
         // can cause it.
         ExportOutcome::Emptied => {
-            let advice = format!("nothing is needed if that was meant. `{LIST}` shows all exports");
+            let advice = format!("no action is needed if that was intended. `{LIST}` shows all exports");
             Finding::new(Kind::ExportBehind, Severity::Warning, text, advice).with_title(title)
         }
         _ if export.has_failed() => {

@@ -77,7 +77,7 @@ fn checking(store: &pb::StoreInfo) -> Option<Finding> {
     let finding = Finding::degraded(Kind::CheckingShards, text, advice).with_command(command);
     Some(
         finding
-            .with_next("each shard serves as soon as it is checked, the wanted ones first")
+            .with_next("each shard serves as soon as it is checked, and requested shards are checked first")
             .on_hosts([&store.host]),
     )
 }

@@ -112,7 +112,7 @@ fn clock_ahead(map: &pb::ClusterMapReply) -> Option<Finding> {
     }
     let title = format!("the cluster's time is {:.1} s ahead of its hosts' clocks", lead.as_secs_f64());
     let text = format!("{title}, until they have caught up: a wrong clock has moved it");
-    let advice = "find the host whose clock was ahead. The cluster's time stands still meanwhile";
+    let advice = "find the host whose clock was ahead. The cluster's time does not advance meanwhile";
     Some(
         Finding::degraded(Kind::ClockAhead, text, advice)
             .with_title(title)

@@ -54,7 +54,7 @@ fn heaviest(map: &pb::ClusterMapReply) -> Option<Finding> {
         return None;
     }
     let text = format!("shard {} is heavy: it has {times} times as many names as the mean", place.group);
-    Some(note(text, "`eggsctl du --json DIR` counts files; deleted ones weigh until they are collected"))
+    Some(note(text, "`eggsctl du --json DIR` counts files; deleted ones count until they are collected"))
 }
 
 fn note(text: String, search: &str) -> Finding {

@@ -90,7 +90,7 @@ fn leaving_disk(info: &pb::BlockServiceInfo, state: &Emptying<'_>) -> Finding {
     } else {
         let is_online = info.flags & (flags::STALE | flags::LOST) == 0;
         let advice = if flags::is_written_off(info.flags) {
-            format!("{watch}. If the disk is intact, bring it back: it is used again without a command")
+            format!("{watch}. If the disk is intact, bring it back: it is used again automatically")
         } else if is_online {
             format!("{watch}. The removed disk is online, and `{}` puts it back into use", undo_command(info))
         } else {
@@ -106,8 +106,9 @@ fn leaving_disk(info: &pb::BlockServiceInfo, state: &Emptying<'_>) -> Finding {
 fn rebuilt_disk(info: &pb::BlockServiceInfo) -> Finding {
     let forget = format!("eggsctl disk forget {}", BlockServiceId(info.id));
     let text = format!("written off, and rebuilt on other disks: {}", place(info));
-    let advice =
-        format!("it is used again if it returns. If it is gone for good, `{forget}` takes it off the list");
+    let advice = format!(
+        "it is used again if it returns. If it is gone permanently, `{forget}` takes it off the list"
+    );
     Finding::new(Kind::DrainedDisk, Severity::Note, text, advice)
         .with_title(disks::title(&[info], "rebuilt on other disks"))
         .with_command(forget)

@@ -10,8 +10,7 @@ use crate::{HostSummary, Kind, cuts};
 
 pub(super) fn cut(map: &pb::ClusterMapReply) -> Option<Finding> {
     let text = cuts::words(map)?;
-    let advice = "these hosts are up: check cables, routes and firewalls between them. Meanwhile other hosts \
-                  pass their requests on, so keep those running";
+    let advice = "these hosts are up: check cables, routes and firewalls between them. Meanwhile other hosts forward their requests, so keep those running";
     let hosts = map.cuts.iter().flat_map(|cut| [&cut.from, &cut.to]);
     Some(Finding::degraded(Kind::NetworkCut, text, advice).on_hosts(hosts))
 }
@@ -20,7 +19,7 @@ pub(super) fn cut(map: &pb::ClusterMapReply) -> Option<Finding> {
 pub(super) fn new_leader(map: &pb::ClusterMapReply, hosts: &[HostSummary]) -> Option<Finding> {
     let is_new = map.suspects_cut || map.listening && hosts.len() > 1;
     let text = "the registry has a new leader, which does not know yet whether all hosts reach each other";
-    is_new.then(|| Finding::degraded(Kind::NewLeader, text, "look again in a few seconds"))
+    is_new.then(|| Finding::degraded(Kind::NewLeader, text, "check again in a few seconds"))
 }
 
 /// Reports daemons with loopback addresses in a cluster that spans several hosts. A single-machine cluster

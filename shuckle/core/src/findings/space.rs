@@ -33,10 +33,9 @@ fn block_limit(map: &pb::ClusterMapReply) -> Option<Finding> {
     let blocks = thousands(fullest.blocks);
     let most = thousands(fullest.blocks_max);
     let text = format!("{title}: {} has {blocks} of {most}", away::place(fullest));
-    let advice = "the limit follows memory: raise the setting `index-memory` of that host, by 1G for 8 million more blocks, \
-                  and restart its block service. Or add disks";
+    let advice = "the limit depends on memory: raise the setting `index-memory` of that host, by 1G for 8 million more blocks, and restart its block service. Or add disks";
     let finding = Finding::degraded(Kind::BlockLimit, text, advice).with_title(title);
-    Some(finding.with_next("new blocks go to other disks while these have room").on_disks(&near))
+    Some(finding.with_next("new blocks go to other disks while those have free space").on_disks(&near))
 }
 
 fn nearly_full(class: u32, space: &Capacity) -> Option<Finding> {
@@ -64,7 +63,7 @@ fn little_storable(map: &pb::ClusterMapReply) -> Option<Finding> {
         }
         Err(LayoutShortage::Room(_)) => {
             let mut text =
-                format!("the cluster is full: too few drives have room for a large file ({left} is left)");
+                format!("the cluster is full: too few drives have space for a large file ({left} is left)");
             let filled =
                 map.block_services.iter().filter(|info| is_filled_by_others(info)).collect::<Vec<_>>();
             if !filled.is_empty() {

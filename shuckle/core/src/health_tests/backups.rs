@@ -230,7 +230,7 @@ fn backup_is_paged_and_contains_no_disk_keys() {
     registry.table.apply(Batch { changes: vec![(Bytes::from_static(b"Z"), Some(Bytes::new()))] });
     assert!(
         read_rows(&registry.table, &pb::ReadRegistry::default()).is_err(),
-        "no row is left out unnoticed"
+        "an unknown row must not be skipped silently"
     );
 }
 

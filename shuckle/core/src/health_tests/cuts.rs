@@ -38,7 +38,7 @@ fn new_leader_is_not_healthy_until_it_can_rule_out_a_cut() {
     let healthy_beats = |unheard: &[u64]| {
         let mut registry = TestRegistry::three(STALE_AFTER);
         registry.restart(STALE_AFTER);
-        assert!(!registry.texts().is_empty(), "it has heard no host");
+        assert!(!registry.texts().is_empty(), "no host has reported yet");
         let mut healthy = 0;
         for _ in 0..6 {
             registry.cuts_during(1, unheard, &[]);
@@ -52,7 +52,11 @@ fn new_leader_is_not_healthy_until_it_can_rule_out_a_cut() {
     };
     assert_eq!(healthy_beats(&[23]), 0);
     assert_eq!(healthy_beats(&[]), 6);
-    assert_eq!(healthy_beats(&[99]), 6, "a store that the registry does not hear either is in no cut");
+    assert_eq!(
+        healthy_beats(&[99]),
+        6,
+        "a store that does not report to the registry either is not part of a cut"
+    );
 }
 
 #[test]

@@ -99,8 +99,8 @@ fn backup_counts_only_if_it_and_the_blocks_survive_the_metadata_device() {
     let has_way_back = |map: &pb::ClusterMapReply| Safety::of(map).devices.unwrap().restore.is_some();
     let on_first = |disks: &[u64]| has_way_back(&backed_up(cluster(&[9], disks), 1, 4));
     assert!(on_first(&[1, 2, 3, 4, 9, 9]));
-    assert!(!on_first(&[1, 2, 3, 9, 9, 9]), "too many blocks go with the metadata");
-    assert!(!on_first(&[9, 2, 3, 4, 5, 6]), "the backup goes with it");
+    assert!(!on_first(&[1, 2, 3, 9, 9, 9]), "too many blocks are lost with the metadata");
+    assert!(!on_first(&[9, 2, 3, 4, 5, 6]), "the backup is lost with the metadata");
     real.block_services[0].flags = LOST;
     assert!(!has_way_back(&real), "its disk is lost");
 

@@ -246,13 +246,15 @@ const FAULTS: &[Fault] = &[
     }),
     (Kind::BackupLate, Healthy, "the backup on b:/disks/01 is late", |map| late_disk(map, "")),
     (Kind::BackupLate, Degraded, "is late: full", |map| late_disk(map, "full")),
-    (Kind::BackupLate, Degraded, "no disk has got a backup", |map| backups(map).stalled_ns = 5 * MINUTE),
-    (Kind::BackupOverdue, Degraded, "no disk has got a backup", |map| backups(map).stalled_ns = 60 * MINUTE),
+    (Kind::BackupLate, Degraded, "no disk has received a backup", |map| backups(map).stalled_ns = 5 * MINUTE),
+    (Kind::BackupOverdue, Degraded, "no disk has received a backup", |map| {
+        backups(map).stalled_ns = 60 * MINUTE
+    }),
     (Kind::BackupPlaces, Healthy, "2 disks, although 3 could", |map| {
         backups(map).places.pop();
         map.block_services.iter_mut().for_each(|disk| disk.registered_at = 1);
     }),
-    (Kind::BackupLate, Degraded, "s3://b has got no backup for 60 min", |map| {
+    (Kind::BackupLate, Degraded, "s3://b has received no backup for 60 min", |map| {
         backup_bucket(map, 60, Some(61), "");
     }),
     (Kind::BackupLate, Degraded, "for 30 min: denied", |map| backup_bucket(map, 30, Some(31), "denied")),
@@ -448,7 +450,10 @@ fn advice_for_a_missing_disk_depends_on_the_cause() {
     assert!(lost.ends_with(&format!("disk remove --wait {id}\n  eggsctl disk forget {id}")), "{lost}");
     assert!(!advice(LOST, "127.0.0.1:1").contains("disk replace"), "no services are installed");
     assert!(!advice(STALE, "b:1").contains("disk replace"), "its host is down");
-    assert!(!advice(STALE | BUCKET, "b:1").contains("disk remove"), "files may be only there");
+    assert!(
+        !advice(STALE | BUCKET, "b:1").contains("disk remove"),
+        "it may hold the only copy of some files"
+    );
     assert!(!lost.contains("start eggs-blockd"), "a running service finds the disk by itself");
     let mut of_up = healthy();
     (of_up.block_services[0].flags, of_up.block_services[0].is_of_up) = (LOST, true);

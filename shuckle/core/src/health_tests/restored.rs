@@ -96,7 +96,7 @@ fn a_restored_cluster_works_on_one_host_and_waits_for_an_admin() {
     assert_eq!(hello(&new.table).unwrap().unwrap().cluster_id, [2; 16][..]);
     assert!(
         new.map().block_services.iter().all(|disk| disk.flags & flags::STALE != 0),
-        "no disk has come yet"
+        "no disk has reported yet"
     );
 
     beat_host(&mut new, "n", 0);

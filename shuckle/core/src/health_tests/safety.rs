@@ -133,19 +133,22 @@ fn tolerance_is_unknown_with_missing_or_stale_counts() {
     let is_unknown =
         |registry: &TestRegistry| Safety::of(&registry.map()).spare.is_err() && !registry.texts().is_empty();
     registry.count(1, None);
-    assert!(is_unknown(&registry), "a shard counts again");
+    assert!(is_unknown(&registry), "a shard is recounting");
 
     registry.count(1, safe());
     let written = Time(registry.now + 1);
     registry.count(1, safe());
-    assert!(!is_unknown(&registry) && !is_current(&registry.map(), written), "it may have been on its way");
+    assert!(
+        !is_unknown(&registry) && !is_current(&registry.map(), written),
+        "the report may have been in flight"
+    );
     registry.count(1, safe());
     assert!(is_current(&registry.map(), written));
     registry.count(2, safe());
     assert!(!is_current(&registry.map(), written), "a new leader");
 
     registry.ok(&set_flags(&[9], NO_WRITE));
-    assert!(is_unknown(&registry), "the leader goes by other disks");
+    assert!(is_unknown(&registry), "the leader counted with an outdated set of disks");
     registry.count(2, safe());
     assert!(!is_unknown(&registry));
     registry.restart(Duration::from_secs(5));

@@ -90,7 +90,7 @@ fn leader_with_the_later_term_wins() {
     assert_eq!((registry.place(7).leader, registry.place(7).alive), (0, false));
     registry.ok(&Beat::new(13, StoreShard, "c").led(&[7], 6, &members).op());
     assert_eq!(registry.place(7).leader, 13);
-    assert_eq!(registry.logged, 0, "who leads is not logged");
+    assert_eq!(registry.logged, 0, "leadership is not logged");
 }
 
 #[test]
@@ -123,7 +123,7 @@ fn memberships_are_logged_when_they_change() {
     assert_eq!(registry.place(7).founding, registry.place(7).wanted);
     let mut beat = Beat::new(11, StoreShard, "a").led(&[7], 1, &[12, 11, 13]);
     registry.ok(&beat.clone().op());
-    assert_eq!(registry.logged, 0, "the order of the voters is no news");
+    assert_eq!(registry.logged, 0, "reordering the voters is not a change");
     beat.0.led[0].learners = vec![14];
     beat.0.led[0].conf_index = 9;
     beat.0.led[0].progress =
@@ -142,7 +142,7 @@ fn restarted_registry_waits_for_heartbeats() {
     let mut registry = TestRegistry::three(Duration::ZERO);
     registry.restart(STALE_AFTER);
     let texts = registry.texts();
-    assert!(texts.len() == 1 && texts[0].contains("new leader"), "no host counts as away: {texts:?}");
+    assert!(texts.len() == 1 && texts[0].contains("new leader"), "no host counts as offline: {texts:?}");
     assert_eq!((registry.place(0).leader, registry.place(0).alive), (0, true));
     assert_eq!(registry.plan(), 0);
     let elsewhere = Beat::new(12, StoreShard, "b").at("b:6001").op();

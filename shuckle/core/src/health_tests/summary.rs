@@ -58,7 +58,11 @@ fn stores_and_disks_without_heartbeats_become_stale() {
     assert_eq!(texts[0], lost);
     assert!(texts.contains(&"host a unreachable for 5 s: shard, crossdir, shuckle".to_owned()), "{texts:?}");
     assert!(texts.iter().any(|text| text.starts_with("8 disks down: b:/disks/01")), "{texts:?}");
-    assert_eq!((summary.total.capacity_bytes, summary.total.disks_alive), (3200, 0), "what they hold");
+    assert_eq!(
+        (summary.total.capacity_bytes, summary.total.disks_alive),
+        (3200, 0),
+        "offline disks count with the data that they hold"
+    );
 }
 
 #[test]
@@ -148,7 +152,7 @@ fn cluster_time_ahead_of_all_clocks_is_reported_once() {
     };
     let text = "the cluster's time is 48.2 s ahead of its hosts' clocks, until they have caught up: a wrong clock has moved it";
     assert_eq!(say(48_200_000_000), [text]);
-    assert_eq!(say(900_000_000), [""; 0], "as far as good clocks differ");
+    assert_eq!(say(900_000_000), [""; 0], "within the normal difference between good clocks");
 }
 
 #[test]

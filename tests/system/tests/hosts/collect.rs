@@ -254,7 +254,7 @@ fn shorter_retention_waits_a_day_and_collection_can_be_paused() {
     assert_eq!(set["collects"]["names"], 1, "{set}");
     assert_eq!(set["still_holds"][0]["policy"], "keep", "{set}");
     let get = ctl.run(["policy", "get", "/guarded"]).code(0);
-    assert!(get.stderr.contains("keep=") && get.stderr.contains(" still holds"), "{}", get.stderr);
+    assert!(get.stderr.contains("keep=") && get.stderr.contains(" still applies"), "{}", get.stderr);
     // The user is told when removal starts, even if that is far in the future.
     let set = ctl.ok("policy set /guarded keep=3d").text();
     assert!(set.contains("note: nothing deleted so far will be removed before 2"), "{set}");

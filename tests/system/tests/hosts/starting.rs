@@ -257,7 +257,7 @@ fn running_out_of_file_descriptors_does_not_fail_a_disk() {
         seen = until("another heartbeat of all disks", TOO_LONG, || heard(seen + 1_000_000_000));
     }
     let process = daemons.process("blockd-a");
-    process.wait_for("a word about it", TOO_LONG, |line| line.contains("cannot be looked at").then_some(()));
+    process.wait_for("a word about it", TOO_LONG, |line| line.contains("cannot be checked").then_some(()));
     let pid = Pid::from_raw(i32::try_from(process.id()).unwrap());
     prlimit(pid, Resource::Nofile, before).unwrap();
     ctl.run_with(["put", "-", "/g"], &bytes(300_000, 2)).ok();

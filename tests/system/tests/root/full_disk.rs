@@ -126,7 +126,7 @@ fn fill(ctl: &Ctl, round: u32, least: u64, most: u64) -> u64 {
             continue;
         }
         for words in
-            ["no space left on device", "`eggsctl gc status`", "`eggsctl purge` removes them at once"]
+            ["no space left on device", "`eggsctl gc status`", "`eggsctl purge` removes them immediately"]
         {
             assert!(put.stderr.contains(words), "no {words} in: {}", put.stderr);
         }

@@ -112,7 +112,7 @@ fn three_hosts_and_a_replacement(options: &str) {
     );
     let joins = first.init(options);
     second.refused(&joins[0].replace("/srv/0", "/etc"), "needs an empty directory");
-    second.refused(&format!("{} --name eggs1", joins[0]), "the cluster has a host eggs1");
+    second.refused(&format!("{} --name eggs1", joins[0]), "the cluster already has a host eggs1");
     assert!(second.ok(&joins[0]).contains("waits for 1 more host"));
     third.ok(&format!("echo {} | eggsctl host join {options}", joins[1].split(' ').nth(3).unwrap()));
     let sum = third.store();
@@ -196,7 +196,7 @@ fn closed_up_cluster_is_reachable_from_another_machine_with_login() {
     let site = Site::new();
     let [host, other] = [1, 2].map(|number| site.machine("m", number));
     let up = "eggsctl up -d --data /srv/up --listen 0.0.0.0:5000 --closed";
-    host.refused(up, "--advertise HOST is needed");
+    host.refused(up, "--advertise HOST is required");
     host.ok(&format!("{up} --advertise 10.77.0.1 >&2"));
     let sum = host.store();
     let login = host.ok("eggsctl user add ann --role reader");

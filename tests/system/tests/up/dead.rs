@@ -361,13 +361,13 @@ fn purge_removes_only_the_selected_entries() {
         ctl.ok("rm -r /p/a");
         let deleted = ctl.ok("ls --dead /p").text();
         assert!(deleted.contains('a'), "{deleted}");
-        ctl.refused("purge /p/a --older-than 1h --yes", &["nothing of that name was deleted before then"]);
+        ctl.refused("purge /p/a --older-than 1h --yes", &["no entry with that name was deleted before then"]);
         ctl.refused("purge /p/a", &["3 files", "2 directories", "--yes"]);
         assert_eq!(ctl.ok("ls --dead /p").text(), deleted, "nothing was done");
         ctl.assert_clean();
         let report = ctl.ok("purge /p/a --yes --json").json();
         assert_eq!((&report["files"], &report["directories"]), (&3.into(), &2.into()), "{report}");
-        ctl.refused("undelete /p/a", &["nothing of that name"]);
+        ctl.refused("undelete /p/a", &["no entry with that name"]);
         assert!(client.stat_inode(large).await.unwrap_err().is_not_found());
         // The directory's history is now incomplete. Listing it fails, instead of pretending that the purged
         // names never existed.
@@ -458,7 +458,7 @@ fn interrupted_undelete_can_be_resumed() {
         ctl.run_with(["put", "-", name], name.as_bytes()).ok();
     }
     ctl.ok("rm /d/old");
-    ctl.refused("undelete -r /d", &["nothing of that name", "--at TIME"]);
+    ctl.refused("undelete -r /d", &["no entry with that name", "--at TIME"]);
     ctl.ok("rm -r /d");
     // Simulate the partial progress: some directories and one file.
     for name in ["/d", "/d/a", "/d/1"] {

@@ -131,7 +131,7 @@ fn move_with_snapshots_is_rejected_without_janitor() {
     up.ctl().ok("mkdir /original /copy");
     up.ctl().ok("snapshot create s /original");
     let refusal = runtime.block_on(client.hand_over_to_copy(b"/original", b"/copy", b"/moved")).unwrap_err();
-    assert!(refusal.to_string().contains("no janitor works"), "{refusal}");
+    assert!(refusal.to_string().contains("no janitor is running"), "{refusal}");
     up.stop();
 }
 

@@ -62,7 +62,7 @@ fn named_disks_are_remembered_followed_and_replaced() {
         (&["--disk", "g", "--disk", "link/"], "given twice"),
         (&["--disk", "a/below"], "inside the other"),
         (&["--disk", "a:HDD"], "formatted as FLASH"),
-        (&["--disk", "photos"], "neither empty nor a disk"),
+        (&["--disk", "photos"], "neither empty nor an EggsFS disk"),
     ] {
         refused(folder, &data, options, &[words]);
     }

@@ -89,7 +89,7 @@ fn verify_finds_and_reports_damage() {
     }
     wait_for_lost(&up, 2);
     let lost = ctl.run(["verify", "/d/coded"]).code(1);
-    prints(&lost, &["too few blocks are right", "in 1 file, data lost in 1 file"]);
+    prints(&lost, &["too few blocks are intact", "in 1 file, data lost in 1 file"]);
     up.stop();
 }
 

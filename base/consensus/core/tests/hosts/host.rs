@@ -123,7 +123,7 @@ fn log_with_lost_entries_is_rejected() {
     let state = state.crashed();
     let snapshots = snapshots.crashed();
     let error = Replicas::open(options(), |_| Some(KeyValue), log.crashed(), state, snapshots).unwrap_err();
-    assert!(error.to_string().contains("the log is missing or cut"), "{error}");
+    assert!(error.to_string().contains("the log is missing or truncated"), "{error}");
 }
 
 #[test]
@@ -140,7 +140,7 @@ fn unreadable_entry_is_reported_when_host_stops() {
     assert!(host.log().flip(GroupId(0), 1, 0));
     let failed = std::iter::repeat_with(|| host.turn(Now::default(), &mut |_, _| {})).find_map(Result::err);
     let error = failed.unwrap().to_string();
-    assert!(error.contains("is not what was written"), "{error}");
+    assert!(error.contains("differs from what was written"), "{error}");
 }
 
 /// No single log is long enough to justify a snapshot, but the logs together are too long.
@@ -203,7 +203,7 @@ fn state_of_removed_replica_is_ignored_without_error() {
             }
             Err(error) => {
                 assert!(!opens, "{error}");
-                assert!(error.to_string().contains("the log is missing or cut"), "{error}");
+                assert!(error.to_string().contains("the log is missing or truncated"), "{error}");
             }
         }
     }

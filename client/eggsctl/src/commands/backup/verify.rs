@@ -85,7 +85,9 @@ impl BackupVerify {
 fn share(text: &str) -> Result<f64, String> {
     let percent = text.strip_suffix('%').and_then(|number| number.parse::<f64>().ok());
     let percent = percent.filter(|percent| (0.0..=100.0).contains(percent));
-    percent.map(|percent| percent / 100.0).ok_or_else(|| "a share from 0% to 100% is expected".to_owned())
+    percent
+        .map(|percent| percent / 100.0)
+        .ok_or_else(|| "a percentage from 0% to 100% is expected".to_owned())
 }
 
 fn default_scratch() -> PathBuf {

@@ -8,7 +8,7 @@ use eggs_chaos::{Fault, Glob, Knobs, Preset, Settings, parse_chance, parse_time}
 
 #[derive(Debug, Clone, Args)]
 #[command(
-    next_help_heading = "Knobs (a bare TIME is milliseconds; flags win over variables, and these over the preset)"
+    next_help_heading = "Knobs (a bare TIME is milliseconds; flags override variables, which override the preset)"
 )]
 pub struct KnobArgs {
     /// The consistency rules, and the defaults for the other knobs. classic is harsher than NFS, nfs behaves
@@ -49,9 +49,7 @@ pub fn without_empty_variable(arg: Arg) -> Arg {
 }
 
 fn parse_seed(text: &str) -> Result<u64, &'static str> {
-    text.parse()
-        .or_else(|_| text.parse().map(i64::cast_unsigned))
-        .map_err(|_| "a whole number of 64 bits is expected")
+    text.parse().or_else(|_| text.parse().map(i64::cast_unsigned)).map_err(|_| "a 64-bit integer is expected")
 }
 
 impl From<KnobArgs> for Settings {

@@ -146,7 +146,7 @@ fn print(context: &CommandContext, finding: &Finding, command: &[OsString]) {
     if finding.answers.len() > ANSWERS_SHOWN {
         print_line(
             context,
-            format!("  and {} more, which the trace has", finding.answers.len() - ANSWERS_SHOWN),
+            format!("  and {} more, listed in the trace", finding.answers.len() - ANSWERS_SHOWN),
         );
     }
     let backing = finding.backing.display();
@@ -195,7 +195,7 @@ impl ChaosReplayArgs {
         );
         let ending = ending.map_err(|error| trouble(&error, &stop))?;
         let how = if ending.departure.is_some() {
-            "after it had left the trace"
+            "after it had diverged from the trace"
         } else if ending.is_early {
             "but it ended before the trace did"
         } else {

@@ -138,7 +138,7 @@ impl HostInvite {
         }
         if io::stdout().is_terminal() {
             complain(
-                "This line lets one host in, within an hour. Type there: eggsctl host join LINE --disk PATH…",
+                "This line lets one host join, within an hour. Run on that host: eggsctl host join LINE --disk PATH…",
             );
         }
         Ok(())
@@ -185,7 +185,7 @@ fn what_comes_next(joined: &Joined) -> String {
     let hosts = count(joined.hosts_missing as u64, "more host", "more hosts");
     if !joined.invitations.is_empty() {
         lines.push(
-            "keep a copy of /var/lib/eggsfs/secret in a safe place: whoever has it may do everything"
+            "keep a copy of /var/lib/eggsfs/secret in a safe place: anyone who has it has full access"
                 .to_owned(),
         );
         lines.push(format!("next, on {hosts}, with their own disks; each line works once, within an hour:"));

@@ -100,7 +100,7 @@ impl MayRemove {
                         format!("{host} must not be removed: {}. Next: {}", left.what, left.command)
                     }
                     None if is_known(&map, host) => format!("{host} is drained, and may be removed"),
-                    None => format!("{host} is no host of this cluster"),
+                    None => format!("{host} is not a member of this cluster"),
                 })?;
             }
             let (why_not, next_step) = left.map(|left| (left.what, left.command)).unzip();

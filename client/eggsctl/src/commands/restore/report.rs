@@ -103,7 +103,7 @@ pub(super) fn plan(plan: &RestorePlan, now: Time) -> String {
         }
         _ => format!("{} old", duration(now.since(plan.cut).as_secs())),
     };
-    lines.push(("backup", format!("of {}, {age}, from {}", local(plan.cut), plan.place)));
+    lines.push(("backup", format!("taken {}, {age}, from {}", local(plan.cut), plan.place)));
     if !plan.is_promised {
         let why = "the cluster has made a later backup, and may have erased blocks of files that were deleted or moved since this one";
         lines.push(("warning", why.to_owned()));
@@ -156,7 +156,9 @@ fn readability(plan: &RestorePlan) -> String {
         0 if !plan.unreadable.may_be_more && !plan.is_promised => {
             "no living file needs a disk or bucket that was not given".to_owned()
         }
-        0 if !plan.unreadable.may_be_more => "all living files can be read from what was given".to_owned(),
+        0 if !plan.unreadable.may_be_more => {
+            "all living files can be read from the given disks and buckets".to_owned()
+        }
         files => format!(
             "{at_least}{} bytes that only the missing disks or buckets have",
             count(files, "living file lacks", "living files lack")
@@ -191,7 +193,8 @@ fn secret(plan: &RestorePlan) -> String {
         Some(path) => {
             format!("{}; if it is the old cluster's, logins and access keys stay valid", path.display())
         }
-        None => "a new one, so all logins and access keys end; --secret-file names the old one".to_owned(),
+        None => "a new one, so all logins and access keys become invalid; --secret-file names the old one"
+            .to_owned(),
     }
 }
 
@@ -240,7 +243,7 @@ fn commands(plan: &RestorePlan, cloud: &eggs_cloud::Settings) -> Vec<(String, &'
         let back = command(&format!("sync --at {} --delete eggs:/ eggs:/", times::rfc3339(instant)));
         commands.push((
             back,
-            "go back to the instant to which the bucket is complete, if the disks are lost for good",
+            "go back to the instant up to which the bucket is complete, if the disks are lost for good",
         ));
     }
     if plan.secret.is_none() && !plan.contents.users.is_empty() {
@@ -254,12 +257,13 @@ fn commands(plan: &RestorePlan, cloud: &eggs_cloud::Settings) -> Vec<(String, &'
         commands.push((command("share ls"), "revoke the links again that were revoked after the backup"));
     }
     if !plan.contents.exports.is_empty() {
-        let why = "copy back what these buckets have of newer files: after `gc run`, exports delete and overwrite it";
+        let why =
+            "copy newer files back from these buckets: after `gc run`, exports delete and overwrite them";
         commands.push((command("export ls"), why));
     }
     commands.push((
         command("gc run"),
-        "when all disks that still exist are back: resume collection and exports, and repair what the others had",
+        "when all disks that still exist are back: resume collection and exports, and repair the blocks of the other disks",
     ));
     if plan.missing.iter().any(|disk| !disk.is_bucket) {
         commands.extend(write_off_disk_commands(plan));
@@ -271,7 +275,7 @@ fn trial(plan: &RestorePlan, cloud: &eggs_cloud::Settings) -> Vec<(String, &'sta
     let (up, _) = start(plan, cloud);
     let data = quoted(plan.data.as_os_str().as_encoded_bytes());
     vec![
-        (format!("{up} --listen {TRIAL_ADDRESS}"), "start it beside the cluster that runs"),
+        (format!("{up} --listen {TRIAL_ADDRESS}"), "start it beside the running cluster"),
         (
             format!("eggsctl --shuckle {TRIAL_ADDRESS} ls /"),
             "list it; get, sync, verify and mount work in the same way",
@@ -285,7 +289,7 @@ fn trial(plan: &RestorePlan, cloud: &eggs_cloud::Settings) -> Vec<(String, &'sta
 fn write_off_disk_commands(plan: &RestorePlan) -> Vec<(String, &'static str)> {
     let purge = (plan.unreadable.files > 0).then_some((
         "purge --yes PATH",
-        "for each lost file, once it is deleted or replaced: its disks cannot be given up before that",
+        "for each lost file, once it is deleted or replaced: its disks cannot be written off before that",
     ));
     let doctor = (
         "doctor",
@@ -313,7 +317,7 @@ fn start(plan: &RestorePlan, cloud: &eggs_cloud::Settings) -> (String, &'static 
         let init = format!("eggsctl host init{}{buckets}", disks.collect::<String>());
         return (
             init,
-            "as root, with a --disk for each new disk: start its services here; other hosts then come by `eggsctl host join`",
+            "as root, with a --disk for each new disk: start its services here; then add other hosts with `eggsctl host join`",
         );
     }
     let flags = if plan.buckets.is_empty() || *cloud == eggs_cloud::Settings::default() {

@@ -55,7 +55,7 @@ async fn is_confirmed(error: &Error) -> Outcome<bool> {
         return Ok(false);
     }
     let doubt = CommandFailure::refused(error.subject(), error.reason()).line("sync").unwrap_or_default();
-    prompt::yes(&format!("{doubt}. Make it like the source? A snapshot keeps its files for 30 days.")).await
+    prompt::yes(&format!("{doubt}. Make it match the source? A snapshot keeps its files for 30 days.")).await
 }
 
 fn print(out: &Out, round: &Round) -> Outcome {

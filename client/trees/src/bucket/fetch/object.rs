@@ -167,7 +167,7 @@ fn checked(
     crc: u32,
 ) -> Result<MoreAttributes> {
     if stated.crc.is_some_and(|stated| stated != crc) {
-        return Err(Error::refused(job.name(key), "its bytes do not have the checksum in its metadata"));
+        return Err(Error::refused(job.name(key), "its bytes do not match the checksum in its metadata"));
     }
     let mut imported = stated.imported(job, crc, None);
     compare::add_note(&mut imported, listed, stated);

@@ -72,7 +72,7 @@ impl Outbox {
 }
 
 fn failed(why: impl std::fmt::Display) -> Error {
-    ClientError::Invalid(format!("the zip broke off: {why}")).into()
+    ClientError::Invalid(format!("the zip was interrupted: {why}")).into()
 }
 
 /// Returns the zip as a stream. The writer runs in its own task, so that a paused download does not leave a

@@ -90,7 +90,7 @@ impl StagingDisk {
         let before = self.failed_at.lock().replace(Instant::now());
         if before.is_none_or(|at| at.elapsed() >= self.grace) {
             let directory = self.directory.display();
-            tracing::warn!(%directory, %error, "the disk of --cache-dir fails; new writes wait in memory and in the cluster");
+            tracing::warn!(%directory, %error, "the disk of --cache-dir is failing; new writes are buffered in memory and in the cluster");
         }
     }
 }

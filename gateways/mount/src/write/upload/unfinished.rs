@@ -51,7 +51,7 @@ impl VersionUpload {
         let repeatable = Contents::Plan(Plan::new(Vec::new()));
         while let Err(error) = self.try_park_chunk(chunk).await {
             if !self.tries_again(&repeatable, &error).await {
-                tracing::warn!(%error, "neither the disk of --cache-dir nor the cluster takes written data");
+                tracing::warn!(%error, "neither the disk of --cache-dir nor the cluster accepts written data");
                 return Err(if error.errno() == Errno::NOSPC { Errno::NOSPC } else { Errno::IO });
             }
         }
@@ -106,7 +106,9 @@ impl VersionUpload {
             match self.bury(&mut stream).await {
                 Ok(death) => return Ok(path_of(&death, path)),
                 Err(error) if stream.writer.has_failed() => return Err(error.into()),
-                Err(error) => tracing::debug!(%error, "cannot bury a stream in its directory"),
+                Err(error) => {
+                    tracing::debug!(%error, "cannot save a stream as a deleted file in its directory")
+                }
             }
         }
         let whole =

@@ -128,7 +128,7 @@ impl FormFileReader {
             }
             let Some(header_bytes) = memmem::find(rest, END_OF_HEADERS) else { break };
             if Disposition::of(&rest[..header_bytes])?.name == FILE {
-                refuse!(IncorrectNumberOfFilesInPostRequest, "a form has only one file");
+                refuse!(IncorrectNumberOfFilesInPostRequest, "a form must have only one file");
             }
             // Headers are read only once. Otherwise thousands of delimiters before one blank line would cost
             // seconds.
@@ -157,7 +157,7 @@ fn check_size(bytes: usize) -> Result<()> {
     if bytes > FIELDS_BYTES_MAX {
         refuse!(
             MaxPostPreDataLengthExceededError,
-            "a form has one file, and at most {FIELDS_BYTES_MAX} bytes before it and after it"
+            "a form must have one file, with at most {FIELDS_BYTES_MAX} bytes before it and after it"
         );
     }
     Ok(())

@@ -126,7 +126,7 @@ fn a_wrong_key_changes_nothing(cloud: &Cloud, ctl: &Ctl) {
     let before = objects(cloud);
     restore(cloud, ctl, "--yes").refused(&["EGGS_BUCKET_KEY is not set"]);
     restore(cloud, &ctl.with_variables(&with_key(OTHER_KEY)), "--yes")
-        .refused(&["encrypted with another key"]);
+        .refused(&["encrypted with a different key"]);
     assert_eq!(objects(cloud), before);
     assert!(!cloud.path("data").exists());
 }
@@ -140,7 +140,9 @@ fn the_old_cluster_changes_nothing(cloud: &Cloud) {
         bucket(ctl.backup_places()).filter(|place| place["problem"].is_string())
     });
     ctl.ok("backup rm --yes");
-    up.process().wait_for("the refusal", TOO_LONG, |line| line.contains("are not removed yet").then_some(()));
+    up.process().wait_for("the refusal", TOO_LONG, |line| {
+        line.contains("cannot remove the backups in the bucket yet").then_some(())
+    });
     ctl.ok(&format!("rm -r {TOP}"));
     until("the blocks on its disks are erased", TOO_LONG, || {
         // The purge skips files until the janitor has removed the backup's snapshot.

@@ -95,7 +95,7 @@ fn encrypted_bucket_leaks_no_plaintext_and_requires_its_key() {
 
     for (variables, words) in [
         (Vec::new(), "EGGS_BUCKET_KEY is not set"),
-        (with_key(OTHER_KEY), "encrypted with another key"),
+        (with_key(OTHER_KEY), "encrypted with a different key"),
         (with_key("hunter2"), "openssl rand -hex 32"),
     ] {
         let mut refused = cloud.spawn_up(&[&cloud.disk()], &variables);

@@ -60,7 +60,7 @@ fn objects_from_s3fs_and_rclone_are_imported_unchanged() {
 fn failures_of_sync(ctl: &Ctl, source: &str, destination: &str) -> String {
     until("a run without a stall", TOO_LONG, || {
         let said = ctl.run(["sync", "--cloud-timeout=4s", source, destination]).code(1).stderr;
-        (!said.contains("no bytes have moved")).then_some(said)
+        (!said.contains("no bytes were transferred")).then_some(said)
     })
 }
 

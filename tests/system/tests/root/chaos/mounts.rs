@@ -44,7 +44,7 @@ fn unsuitable_paths_are_refused() {
         ("backing empty --log-file backing/inside/log", "must not be in the backing"),
         ("backing empty --log-dir backing", "must not be in the backing"),
         ("backing empty --log-file new/../m/a/log", "`..` after a directory that does not exist"),
-        ("backing empty --log-file dangling.log", "a link that leads nowhere"),
+        ("backing empty --log-file dangling.log", "a dangling symbolic link"),
         ("backing empty --log-dir . --client-id dangling", "symbolic links"),
         ("backing empty --trace other", "one trace"),
         ("backing empty --log-dir file", "file: file exists"),
@@ -54,8 +54,8 @@ fn unsuitable_paths_are_refused() {
     }
     assert!(!is_mounted(&scene.path("empty")) && read(scene.path("file")) == "kept");
     for (words, reason) in [
-        ("set m/a empty --drop-prob 1", "empty: it is in no chaos mount"),
-        ("settle empty", "empty: it is in no chaos mount"),
+        ("set m/a empty --drop-prob 1", "empty: it is not in a chaos mount"),
+        ("settle empty", "empty: it is not in a chaos mount"),
         ("umount --mount missing", "missing: no such file or directory"),
     ] {
         scene.chaos(words).refused(&[reason]);
@@ -70,7 +70,7 @@ fn invalid_values_are_usage_errors() {
         ("--meta-ttl -5", "a time from 0"),
         ("--write-delay soon", "a time from 0"),
         ("--drop-prob 1.5", "a chance from 0 to 1"),
-        ("--seed x", "a whole number"),
+        ("--seed x", "a 64-bit integer"),
         ("--client-id a/b", "without a slash"),
         ("--preset afs", "nfs-nocto"),
         ("--only [a", "unclosed"),
@@ -129,7 +129,7 @@ fn chaosfs_alias_prefers_flags_then_variables_then_defaults() {
     chaosfs("umount", &variables);
     assert!(!scene.has_mounts());
     assert_has(&read(scene.path("one.log")), "client-2: unmounted");
-    until("the server has ended", TOO_LONG, || has_ended(server_in(&third).unwrap()).then_some(()));
+    until("the server has exited", TOO_LONG, || has_ended(server_in(&third).unwrap()).then_some(()));
 }
 
 #[test]

@@ -55,7 +55,7 @@ fn drives_that_return_are_used_again_and_lose_no_space() {
             .then_some(())
     });
     let advice = ctl.run(["doctor"]).code(1).text();
-    assert!(advice.contains("used again without a command") && !advice.contains("disk replace"), "{advice}");
+    assert!(advice.contains("used again automatically") && !advice.contains("disk replace"), "{advice}");
     drop(away);
     assert_eq!((can_lose(&ctl, "devices"), layout(&ctl, "/0")), (1, "2+1".to_owned()));
 

@@ -14,7 +14,7 @@ use eggs_tests::{MountedDirectory, Process, TOO_LONG, Up, Watchdog, binary, scra
 use super::two_mounts;
 use super::writing::script;
 
-const UNKNOWN_CLOSERS_WARNING: &str = "cannot tell who closes files";
+const UNKNOWN_CLOSERS_WARNING: &str = "cannot tell which process closes a file";
 
 /// Runs `closers.py`, then calls `then` to inspect the files that it left.
 fn end_writers(options: &[&str], then: impl FnOnce(&Up)) {

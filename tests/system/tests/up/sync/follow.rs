@@ -165,7 +165,7 @@ fn follower_sends_only_changes_and_standby_takes_over() {
         second.ctl.names("/data").contains(&"newer".to_owned()).then_some(())
     });
     let mut standby = second.follow(&login, "--every 200ms");
-    wait_for(&standby, "another follower is at work");
+    wait_for(&standby, "another follower is running");
     second.change(&["rm /data/still/0"]);
     slow.kill();
     first.change(&["rm /data/logs/brief", "mv /data/newer /data/newest"]);
@@ -261,14 +261,14 @@ fn follower_snapshots_despite_unreadable_file_and_appears_in_status() {
     let login = first.login("site", "reader");
     first.change(&["mkdir /data", "touch /data/early"]);
     second.follow_once(&login, "");
-    status_says("/data (its follower does not run)");
+    status_says("/data (its follower is not running)");
 
     first.put("/data/unreadable", LARGE);
     let blocks = default_disks(first.up.data()).into_iter().flat_map(|disk| stored_blocks(&disk));
     blocks.for_each(|block| flip_block(&block));
     first.put("/data/later", LARGE);
     let follower = second.follow(&login, "--every 1s");
-    wait_for(&follower, "lacks the files that were just named");
+    wait_for(&follower, "lacks the files listed above");
     let newest = second.snapshots("follow-").into_iter().max().unwrap();
     assert!(second.tree(&format!("--at {newest}")).contains_key("/data/later"));
     status_says("some files cannot be copied");
