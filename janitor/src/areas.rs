@@ -66,7 +66,9 @@ async fn round(
         let mut done = Vec::new();
         for (&key, marking) in markings.iter_mut() {
             let wave = marking.next_wave();
-            done.extend(wave.is_empty().then_some(key));
+            if wave.is_empty() {
+                done.push(key);
+            }
             let answers = context.upkeep.mark_areas(wave).await;
             if let Some((_, Err(error))) =
                 answers.first().filter(|_| answers.iter().all(|(_, reply)| reply.is_err()))

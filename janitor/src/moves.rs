@@ -60,7 +60,9 @@ impl KilledMoveMonitor {
                 continue;
             }
             let movers = movers(context, shard, self.others.entry(shard).or_default()).await?;
-            self.searched.extend(movers.is_empty().then_some((shard, group.applied_index)));
+            if movers.is_empty() {
+                self.searched.push((shard, group.applied_index));
+            }
             for mover in movers {
                 if context.client.names_in(mover.directory, "")?.key(MOVER_KEY)?.get().await?.is_some() {
                     continue;

@@ -41,6 +41,12 @@ pub const LEVEL_AREAS: u32 = LEVEL_PLACEHOLDERS;
 pub const LEVEL_0_4_0: u32 = 4;
 /// The level from which layouts adapt to the drives. 0.4.0 does not know this level.
 pub const LEVEL_0_5_0: u32 = 5;
+/// The name of [`LEVEL_0_4_0`] in releases 0.4.0 and 0.5.0.
+#[doc(hidden)]
+pub const LEVEL_NEEDS: u32 = LEVEL_0_4_0;
+/// The name of [`LEVEL_0_5_0`] in release 0.5.0.
+#[doc(hidden)]
+pub const LEVEL_DRIVES: u32 = LEVEL_0_5_0;
 /// The level from which the registry stores the redundancy target and known damage. 0.5.0 does not know this
 /// level.
 pub const LEVEL_0_6_0: u32 = 6;

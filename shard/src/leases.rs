@@ -87,7 +87,9 @@ impl LeaseTracker {
                 state.timers.forget(shard);
                 state.waiting.retain(|(of, ..), _| *of != shard);
                 state.unread.remove(&shard);
-                state.unread.extend(matches!(role, Role::Leader { .. }).then_some(shard));
+                if matches!(role, Role::Leader { .. }) {
+                    state.unread.insert(shard);
+                }
             }
             Event::Effects(_, effects) => {
                 for effect in effects {

@@ -342,7 +342,9 @@ impl SharedHoldCache {
     pub fn jobs(&mut self, now: Duration) -> Vec<Job> {
         let mut unused = Vec::new();
         for (&shard, reader) in &mut self.readers {
-            unused.extend(reader.is_unused(self.reads_before, now).then_some(shard));
+            if reader.is_unused(self.reads_before, now) {
+                unused.push(shard);
+            }
         }
         for shard in unused {
             self.give_up(shard);

@@ -143,7 +143,9 @@ mod tests {
                         silences.look(&[0], HOSTS.into_iter(), now).into_iter().map(|host| (host, ms)),
                     );
                 }
-                silent.extend(silences.is_silent(&0).then_some(ms));
+                if silences.is_silent(&0) {
+                    silent.push(ms);
+                }
             }
         }
         (silent, count)

@@ -307,7 +307,7 @@ impl SpanReader {
                             self.note_late(told.still_late().filter(|fetch| fetch.id == id));
                         }
                         told.ended(id, &fetched);
-                        away.extend(matches!(fetched, Err(FetchFailure::Unreachable(_))).then_some(service));
+                        if matches!(fetched, Err(FetchFailure::Unreachable(_))) { away.push(service); }
                         match fetched {
                             Ok(pieces) => machine.fetched(id, pieces),
                             Err(failure) => machine.failed(id, failure),

@@ -135,7 +135,9 @@ impl KeyPlace {
                 };
                 if !found.stays.iter().any(is_known) {
                     found.stays.push(stay);
-                    found.place.removed.extend(stay.time.lasts().then_some(stay.directory));
+                    if stay.time.lasts() {
+                        found.place.removed.push(stay.directory);
+                    }
                     found.arrivals.extend(arrival(parent, entry.at_key().arrived_at));
                     deaths.push(death(parent, &entry));
                 }

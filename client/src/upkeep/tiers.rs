@@ -304,10 +304,9 @@ impl Upkeep {
             after = page.files.last().filter(|_| page.more).map(|last| InodeId(last.file));
             for file in page.files {
                 let spans = if_found(self.spans_in_writing(InodeId(file.file)).await)?.unwrap_or_default();
-                unlisted.extend(
-                    (spans.is_empty() && (file.published || file.expired))
-                        .then_some((file.file, file.blocks)),
-                );
+                if spans.is_empty() && (file.published || file.expired) {
+                    unlisted.insert(file.file, file.blocks);
+                }
                 let blocks = spans.iter().flat_map(Span::all_blocks);
                 known
                     .extend(blocks.filter(|block| block.block_service == service.0).map(|block| block.block));

@@ -560,7 +560,9 @@ impl PurgeTree {
             let mut links_left = self.links_left.lock();
             let left = links_left.entry(file.anchor()).or_insert(file.links().into());
             *left = left.saturating_sub(1);
-            sizes.extend((*left == 0).then_some((link, file.size)));
+            if *left == 0 {
+                sizes.push((link, file.size));
+            }
         }
         Ok(sizes)
     }

@@ -161,7 +161,7 @@ impl RetentionEvaluator {
                 SpareReason::Retention(until) | SpareReason::OldName(_, until) | SpareReason::InUse(until),
             ) => Verdict::Stays(until),
             Some(SpareReason::ObjectLock(state)) if !state.has_legal_hold => {
-                Verdict::Stays(Time(state.locked_until))
+                Verdict::Stays(self.client.instant_at(Time(state.locked_until)))
             }
             Some(SpareReason::HardLink | SpareReason::ObjectLock(_)) => Verdict::Stays(Time::MAX),
         })

@@ -72,7 +72,9 @@ impl OperationRun {
         if error.client_error().is_some_and(ClientError::is_over_quota)
             && let Some(deferred) = &mut *self.0.deferred.lock()
         {
-            deferred.extend(deferred.is_empty().then_some(error));
+            if deferred.is_empty() {
+                deferred.push(error);
+            }
             return Ok(());
         }
         if error.is_final() {

@@ -114,7 +114,9 @@ impl Trees {
                     let limited = children.filter(|child| !child.is_deleted && child.usage.quotas > 0);
                     waiting.extend(limited.map(|child| (path.join(&child.name), child.inode, child.usage)));
                 }
-                found.extend(has_own.then_some((path, inode, usage)));
+                if has_own {
+                    found.push((path, inode, usage));
+                }
             }
             Ok(found)
         })

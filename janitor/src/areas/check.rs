@@ -275,12 +275,16 @@ async fn judge(context: &JanitorContext, file: InodeId, area: u64) -> Result<Lea
             let Some(found) = context.upkeep.attributes_of(lender).await? else { continue };
             let has_pieces = found.own_size.is_some();
             if found.areas.contains(&area) {
-                purged.extend((found.nameless && has_pieces).then_some(lender));
+                if found.nameless && has_pieces {
+                    purged.push(lender);
+                }
             } else if outside.insert(lender) {
                 if !is_whole(ranges, found.size) || outside.len() > OUTSIDE_MAX {
                     return Ok(LeakVerdict::Leaks);
                 }
-                waiting.extend(has_pieces.then_some(lender));
+                if has_pieces {
+                    waiting.push(lender);
+                }
             }
         }
     }

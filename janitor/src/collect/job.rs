@@ -165,7 +165,9 @@ impl<'a> JobAttempt<'a> {
                     // The names of an anchor may be anywhere.
                     let is_below =
                         directory.is_anchor() || places.is_below(directory, InodeId(job.directory));
-                    below.extend(is_below.then_some(directory));
+                    if is_below {
+                        below.push(directory);
+                    }
                 }
             }
             round.look_at(below, &mut self.gone).await.map_err(why)?;

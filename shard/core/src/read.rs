@@ -254,7 +254,9 @@ fn get_spans(shard: ShardId, view: &dyn Table, op: &pb::GetSpans) -> Result<pb::
     let (mut spans, mut more) = spans(view, file, op.offset, limit, PAGE_BYTES)?;
     if let Some(pending) = pending.filter(|_| !more) {
         more = spans.len() == limit;
-        spans.extend((!more).then_some(pending));
+        if !more {
+            spans.push(pending);
+        }
     }
     Ok(pb::GetSpansReply { spans, more, own_size })
 }

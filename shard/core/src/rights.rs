@@ -144,7 +144,9 @@ impl ApplyContext<'_, '_> {
             Op::Lend(op) => {
                 // Drop the loans that the caller may not take, as if their lenders did not exist.
                 for loan in std::mem::take(&mut op.loans) {
-                    op.loans.extend(rights.may_borrow(view, loan.lender)?.then_some(loan));
+                    if rights.may_borrow(view, loan.lender)? {
+                        op.loans.push(loan);
+                    }
                 }
                 Ok(())
             }

@@ -72,7 +72,9 @@ fn simple_walk(segment: &[u8]) -> Walk {
         {
             walk.end = record.extent(offset).end;
             walk.sealed = record.kind == Kind::Seal;
-            walk.records.extend((!walk.sealed).then_some((offset, record)));
+            if !walk.sealed {
+                walk.records.push((offset, record));
+            }
         }
     }
     walk

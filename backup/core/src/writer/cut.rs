@@ -178,7 +178,9 @@ impl<P: BackupStorage> BackupWriter<P> {
                 .any(|group| group.base.is_some_and(|base| base.number == manifest.number));
             tail = self.log.tail(self.plan.sizes.tail_bytes).filter(|_| !has_new_base);
             let run = self.log.finish(&self.place).await?;
-            manifest.log.extend((run.files > 0).then_some(run));
+            if run.files > 0 {
+                manifest.log.push(run);
+            }
         }
         if tail.is_none() {
             continued.log.clone_from(&manifest.log);

@@ -111,7 +111,9 @@ impl BypassEffect {
                     outcome.touched.clear();
                     // Saving a new version of a file does not change the times of its directory.
                     let is_version = new.is_file() && old.is_file() && !old.is_link();
-                    outcome.untouched.extend(is_version.then_some(place.0));
+                    if is_version {
+                        outcome.untouched.push(place.0);
+                    }
                 }
                 outcome.new_file = Some(new);
                 vec![(place, present(reply.inode, None))]

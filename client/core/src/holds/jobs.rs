@@ -466,9 +466,9 @@ impl ShardHolder {
                     if let Some(Written::LocalMkdir(made)) = written {
                         self.placing = made.placing();
                     }
-                    shared.outcomes.extend(
-                        (change.caller == ChangeCallerState::Waits).then_some((sequence, change.result)),
-                    );
+                    if change.caller == ChangeCallerState::Waits {
+                        shared.outcomes.insert(sequence, change.result);
+                    }
                 }
                 (
                     HolderQueueItemKind::Reserves(kind),

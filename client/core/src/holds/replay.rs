@@ -352,7 +352,9 @@ impl ShardHolder {
                 let is_implied = late.stopped.is_some()
                     && matches!(item.op, Op::SetAttributes(_))
                     && late.missing.contains(&change.inode);
-                late.missing.extend(creates_inode(&item.op).then_some(change.inode));
+                if creates_inode(&item.op) {
+                    late.missing.insert(change.inode);
+                }
                 if is_loss(&item, error, shared.defers) && !is_implied {
                     late.stopped.get_or_insert_with(|| follow_up_error(error));
                     let (directory, name) = item.place();

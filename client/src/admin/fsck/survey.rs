@@ -85,7 +85,9 @@ impl FsckSurvey<'_> {
             self.edges.borrowed(InodeId(loan.lender), InodeId(loan.borrower));
         }
         self.nameless_files = self.nameless_files.saturating_add(page.nameless_files);
-        self.unlent.extend((!page.unlent.is_empty()).then_some(shard));
+        if !page.unlent.is_empty() {
+            self.unlent.insert(shard);
+        }
         self.report.shards_checked += u32::from(page.cursor.is_empty());
         self.report_progress();
     }

@@ -5,7 +5,7 @@ use std::num::NonZeroU16;
 use std::time::Duration;
 
 use eggs_client::{Client, ClusterSecret, Options, Policies, Result, Room, ShareOptions, Space, Time};
-use eggs_proto::limits::LEVEL_0_5_0;
+use eggs_proto::limits::LEVEL_DRIVES;
 
 use super::super::{PATIENCE, World, options};
 use super::secret_of;
@@ -20,7 +20,7 @@ async fn programs_of_0_5_0_go_on_working() {
         let client = Client::connect(options).await?;
         client.limit_requests(NonZeroU16::MIN);
         let ready =
-            client.wait_for(PATIENCE, |map| (map.level >= LEVEL_0_5_0 && !map.listening).then_some(()));
+            client.wait_for(PATIENCE, |map| (map.level >= LEVEL_DRIVES && !map.listening).then_some(()));
         ready.await?.expect("level 5, and a report from every disk");
         dates(&client).await?;
         layouts(&client).await?;

@@ -38,7 +38,9 @@ pub fn shortages(policies: &Policies, disks: &[BlockServiceInfo]) -> Vec<Shortag
         let usable: Vec<&BlockServiceInfo> = disks.iter().filter(usable).collect();
         if class == u32::from(CLASS_CLOUD) && usable.iter().all(|disk| flags::is_bucket(disk.flags)) {
             let text = "no bucket accepts blocks: such files cannot be written".to_owned();
-            warnings.extend(usable.is_empty().then_some(Shortage { prevents_writes: true, text }));
+            if usable.is_empty() {
+                warnings.push(Shortage { prevents_writes: true, text });
+            }
             continue;
         }
         if let Some(fitting) = policy::fitting(policies).filter(|_| class != u32::from(CLASS_CLOUD)) {

@@ -174,7 +174,9 @@ impl Run {
                 .map(|(area, _)| area)
                 .collect::<Vec<_>>();
             let lists = self.list(inode).unwrap();
-            differences.extend((lists != is_in).then_some((inode, lists, is_in)));
+            if lists != is_in {
+                differences.push((inode, lists, is_in));
+            }
         }
         differences
     }

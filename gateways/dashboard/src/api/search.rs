@@ -94,7 +94,9 @@ fn pattern(text: &str) -> Result<Pattern> {
     }
     let mut glob = String::new();
     for letter in text.chars() {
-        glob.extend("\\[]{}".contains(letter).then_some('\\'));
+        if "\\[]{}".contains(letter) {
+            glob.push('\\');
+        }
         glob.push(letter);
     }
     let glob = if text.contains(['*', '?']) { glob } else { format!("*{glob}*") };

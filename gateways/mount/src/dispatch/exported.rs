@@ -126,7 +126,9 @@ impl HandleResolver<'_> {
     }
 
     async fn find(&mut self, node: NodeId, opens: bool) -> Result<(), Errno> {
-        self.borrowed.extend(self.mount.names().borrow_node(node).then_some(node));
+        if self.mount.names().borrow_node(node) {
+            self.borrowed.push(node);
+        }
         let check = self.mount.names().handle_check(node, opens, self.mount.started.elapsed());
         match check {
             HandleCheck::Nothing => Ok(()),
@@ -151,7 +153,9 @@ impl HandleResolver<'_> {
         let mut names = self.mount.names();
         if is_living && !names.knows(inode) {
             names.adopt(found(described), None);
-            self.borrowed.extend(self.is_new_to_kernel.then_some(node));
+            if self.is_new_to_kernel {
+                self.borrowed.push(node);
+            }
         }
         Ok(())
     }

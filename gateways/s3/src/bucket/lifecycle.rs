@@ -84,7 +84,9 @@ impl Bucket {
             for ((parent, _), (entries, next)) in asked.into_iter().zip(answers) {
                 let above = prefixes.get(&parent).cloned().unwrap_or_default();
                 for entry in entries {
-                    uploads.extend((entry.name == UPLOADS && parent != top).then_some(entry.directory));
+                    if entry.name == UPLOADS && parent != top {
+                        uploads.push(entry.directory);
+                    }
                     let Some(name) = key::of_name(&entry.name, false)
                         .filter(|name| parent != top || name.starts_with(begin))
                     else {

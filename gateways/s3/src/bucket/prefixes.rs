@@ -69,7 +69,9 @@ impl Bucket {
                 if entries > ENTRIES_MAX || (has_key && entry.target.is_file()) {
                     return Ok(true);
                 }
-                waiting.extend((has_key && entry.target.is_directory()).then_some(entry.target));
+                if has_key && entry.target.is_directory() {
+                    waiting.push(entry.target);
+                }
             }
             let metadata = client.stat_inode(directory).await.s3()?;
             // A lifecycle rule makes the directory of its prefix, and S3 shows no prefix for a rule.

@@ -318,7 +318,9 @@ pub async fn list(
             };
             let (key, id) =
                 query.rolled_up(&key).map_or((key.clone(), id), |prefix| (prefix.to_owned(), String::new()));
-            found.extend(is_after(&key, &id).then_some(((key, id), upload)));
+            if is_after(&key, &id) {
+                found.push(((key, id), upload));
+            }
             if found.len() > query.items_max + 1 {
                 found.pop_last();
             }

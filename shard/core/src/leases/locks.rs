@@ -54,7 +54,9 @@ pub(crate) fn set(context: &mut ApplyContext<'_, '_>, op: &pb::SetLock) -> Answe
         Some(LockDecision::Granted(granted)) => {
             (reply.number, reply.first) = (context.time.0, granted.first);
             let is_wanted = lease.lingers && row.queue.iter().any(|asked| conflict(asked, &claim));
-            notified.extend(is_wanted.then_some(op.lease));
+            if is_wanted {
+                notified.insert(op.lease);
+            }
         }
         Some(LockDecision::Waits(blocker)) => {
             (reply.queued, reply.blocker) = (true, Some(holder(&*context.tx, blocker)?));
@@ -175,7 +177,9 @@ impl ApplyContext<'_, '_> {
     ) -> Result<(), TableError> {
         for (turn, asked) in queue::turns(&row, self.time).into_iter().zip(&mut row.queue) {
             let called = !matches!(turn, LockDecision::Waits(_));
-            notified.extend((called && !asked.called).then_some(asked.lease));
+            if called && !asked.called {
+                notified.insert(asked.lease);
+            }
             asked.called = called;
         }
         let had = leases(before);

@@ -63,7 +63,9 @@ fn mark_file(
         let anchor: Option<pb::DirectoryRow> =
             schema::get(&*context.tx, &schema::directory_key(InodeId(row.anchor)))?;
         let is_here = anchor.is_some_and(|anchor| op.clears || row.named || anchor.named_links == 0);
-        reply.below.extend(is_here.then_some(row.anchor));
+        if is_here {
+            reply.below.push(row.anchor);
+        }
     }
     if mark(&mut row.areas, op) {
         reply.changed += 1;

@@ -123,7 +123,7 @@ fn subjects<'a>(op: &'a Op, found: &mut Vec<ChangeTarget<'a>>) {
         Op::LinkEden(pb::LinkEden { directory, expected, .. })
         | Op::PutSmall(pb::PutSmall { directory, expected, .. }) => {
             found.push(Directory(*directory));
-            found.extend((*expected != 0).then_some(Version(*expected)));
+            if *expected != 0 { found.push(Version(*expected)); }
         }
         Op::Unlink(pb::Unlink { directory, .. })
         | Op::LocalMkdir(pb::LocalMkdir { parent: directory, .. })
@@ -175,7 +175,7 @@ fn subjects<'a>(op: &'a Op, found: &mut Vec<ChangeTarget<'a>>) {
             found.push(Death(*directory, name, *died_at));
         }
         Op::DropVersion(op) => {
-            found.extend(is_living(op.dropped.as_ref()).then_some(Directory(op.directory)));
+            if is_living(op.dropped.as_ref()) { found.push(Directory(op.directory)); }
             let revived = op.newest.as_ref().filter(|_| !op.revive_as.is_empty());
             found.extend(revived.map(|entry| Death(op.directory, &entry.name, entry.died_at)));
         }

@@ -94,7 +94,9 @@ fn service_listing_includes_blocks_being_written() {
             let certify = Some(pb::CertifySpan { offset: 0, proofs: Shard::proofs(&writing.blocks) });
             shard.ok(publish(&writing, certify, &format!("f{n}"), 1000, n));
         }
-        all.extend(has.then_some((writing.file, 1, n % 2 == 0)));
+        if has {
+            all.push((writing.file, 1, n % 2 == 0));
+        }
     }
     all.push((placed.file, 1, false));
     all.sort_unstable();

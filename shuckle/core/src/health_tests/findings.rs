@@ -248,7 +248,7 @@ const FAULTS: &[Fault] = &[
     (Kind::BackupLate, Degraded, "is late: full", |map| late_disk(map, "full")),
     (Kind::BackupLate, Degraded, "no disk has received a backup", |map| backups(map).stalled_ns = 5 * MINUTE),
     (Kind::BackupOverdue, Degraded, "no disk has received a backup", |map| {
-        backups(map).stalled_ns = 60 * MINUTE
+        backups(map).stalled_ns = 60 * MINUTE;
     }),
     (Kind::BackupPlaces, Healthy, "2 disks, although 3 could", |map| {
         backups(map).places.pop();

@@ -32,7 +32,9 @@ impl Rows {
             Some(Key::Living(directory, name)) => {
                 let target = pb::EdgeRow::decode(value)?.target;
                 *self.owners.entry(target).or_default() += 1;
-                self.newest.extend((name == ANCHORED).then_some((directory.0, target)));
+                if name == ANCHORED {
+                    self.newest.insert(directory.0, target);
+                }
             }
             Some(Key::Dead(directory, ..)) => {
                 let row = pb::DeadEdgeRow::decode(value)?;

@@ -35,7 +35,9 @@ impl Rows {
             Some(Key::Living(directory, name)) => {
                 let target = InodeId(pb::EdgeRow::decode(value)?.target);
                 self.owned.entry(directory).or_default().push((target, false));
-                self.newest.extend((name == ANCHORED).then_some((directory, target)));
+                if name == ANCHORED {
+                    self.newest.insert(directory, target);
+                }
             }
             Some(Key::Dead(directory, ..)) => {
                 let row = pb::DeadEdgeRow::decode(value)?;

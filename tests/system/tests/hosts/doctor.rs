@@ -91,7 +91,7 @@ fn doctor_reports_real_faults_and_nothing_else() {
     ctl.ok("mkdir -p /w/h");
     drop(ctl.run(["policy", "set", "/w/h", "block=HDD"]).code(0));
     until("a pause", TOO_LONG, || (ctl.run(["gc", "pause"]).code == Some(0)).then_some(()));
-    until_named(&ctl, &["/w/h: no HDD disk takes blocks", "collection is paused"]);
+    until_named(&ctl, &["/w/h: no HDD disk accepts blocks", "collection is paused"]);
     drop(ctl.run(["gc", "run"]).code(0));
 
     // Damage one of a file's six blocks, and remove the disks of two others.

@@ -78,7 +78,7 @@ pub struct HostJoin {
     #[command(flatten)]
     named: HostNameArg,
     /// Only write the cluster's secret to this new file, for services that you set up yourself
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["Machine", "Named"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["MachineArgs", "HostNameArg"])]
     secret_file: Option<PathBuf>,
 }
 

@@ -185,7 +185,9 @@ impl Site {
         let contents = bytes(LARGE_BYTES, self.files.0.len() as u64);
         let path = format!("/{}", self.files.0.len());
         let is_stored = self.ctl.run_with(["put", "--timeout", "5s", "-", &path], &contents).code == Some(0);
-        self.files.0.extend(is_stored.then_some(contents));
+        if is_stored {
+            self.files.0.push(contents);
+        }
         is_stored
     }
 

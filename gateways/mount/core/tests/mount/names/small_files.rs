@@ -42,7 +42,9 @@ fn read(world: &mut World, files: &[(NodeId, InodeId)]) -> (Vec<Vec<InodeId>>, u
         let batch = world.names.read_ahead_from(*node, u64::MAX);
         assert!(batch.iter().all(|version| fetched.insert(*version)), "a file is fetched twice");
         hits += usize::from(fetched.contains(version));
-        batches.extend((!batch.is_empty()).then_some(batch));
+        if !batch.is_empty() {
+            batches.push(batch);
+        }
     }
     (batches, hits)
 }
