@@ -45,9 +45,10 @@ impl LoadedBackup {
         }
         let all = ShardId::all().map(GroupId::from).chain([GroupId::CROSSDIR]);
         if !manifest.groups.iter().map(|group| group.group).eq(all.map(|group| u32::from(group.0))) {
-            return Err(Error::damaged("its manifest does not list every group once"));
+            return Err(Error::damaged("its manifest does not list every group exactly once"));
         }
-        let run = manifest.registry.ok_or_else(|| Error::damaged("its manifest names no registry"))?;
+        let run =
+            manifest.registry.ok_or_else(|| Error::damaged("its manifest has no entry for the registry"))?;
         let mut reader = RunReader::new(&run);
         let mut registry = MemoryTable::default();
         while let Some(record) = reader.next(place).await? {

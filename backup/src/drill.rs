@@ -215,7 +215,7 @@ async fn newest(place: &impl BackupStorage, cluster: ClusterId) -> Result<pb::Ba
             return Ok(manifest);
         }
     }
-    Err(Error::damaged("the backup location has no manifest of this cluster"))
+    Err(Error::damaged("the backup location has no manifest for this cluster"))
 }
 
 /// Selects the single result that the registry stores: the first failure, or the last result if all places

@@ -33,9 +33,11 @@ pub enum Error {
     Unread(String),
     #[error("{0}")]
     NewerFormat(String),
-    #[error("the backup has level {0}, but this program supports levels up to {LEVEL}: use a newer version")]
+    #[error(
+        "the backup requires feature level {0}, but this program supports levels up to {LEVEL}: use a newer version"
+    )]
     NewerLevel(u32),
-    #[error("{}: {} are needed there, and {} are free", path.display(), size(*needed), size(*free))]
+    #[error("{}: not enough free space: {} needed, {} available", path.display(), size(*needed), size(*free))]
     NoRoom { path: PathBuf, needed: u64, free: u64 },
 
     /// An operation failed on one of the disks or buckets that were given to the restore.
@@ -46,22 +48,22 @@ pub enum Error {
     )]
     DiskInUse(String),
     #[error(
-        "{}: it cannot be written, so it cannot be taken over: make it writable, give a copy of it on a good disk, or leave it out",
+        "{}: it is not writable, so it cannot be taken over: make it writable, specify a copy of it on a healthy disk, or omit it",
         .0.display()
     )]
     ReadOnly(PathBuf),
-    #[error("no disk or bucket of a cluster was given: {0}")]
+    #[error("no disk or bucket belonging to a cluster was specified: {0}")]
     NothingGiven(String),
     #[error(
         "one host supports at most {DISKS_MAX} disks: add the others to further hosts, with `eggsctl host join`"
     )]
     TooManyDisks,
-    #[error("{one} and {other} are copies of one disk: give only the newer one")]
+    #[error("{one} and {other} are copies of the same disk: specify only the newer one")]
     Copies { one: String, other: String },
-    #[error("{one} and {other} belong to different clusters: give only the disks of one cluster")]
+    #[error("{one} and {other} belong to different clusters: specify only the disks of one cluster")]
     TwoClusters { one: String, other: String },
     #[error(
-        "no backup was found: a cluster keeps backups on three of its disks, so give all remaining disks. A bucket has one only after `eggsctl backup add`"
+        "no backup was found: a cluster keeps backups on three of its disks, so specify all remaining disks. A bucket contains backups only after `eggsctl backup add`"
     )]
     NoBackup,
     #[error("this cluster was restored {RESTORES_MAX} times, which is the maximum that its ids allow")]
@@ -70,23 +72,23 @@ pub enum Error {
     NoneThatOld(Time),
     #[error("no backup can be used: {0}")]
     AllDamaged(String),
-    #[error("{}. Choose one with --line N; --read-only lets you look at each first", BackupLine::summary(.0))]
+    #[error("{}. Choose one with --line N; --read-only lets you inspect each first", BackupLine::summary(.0))]
     SeveralLines(Vec<BackupLine>),
-    #[error("there is no such line: {0} found")]
+    #[error("there is no backup line with that number: {0} found")]
     NoSuchLine(usize),
     #[error("{}: a read-only restore needs an empty or new --data directory, outside the disks", .0.display())]
     NotEmpty(PathBuf),
     #[error(
-        "{disk} belongs to a later restore, which has a newer backup, from {}: that cluster may have erased data that an older backup refers to. To use an older one anyway, move the newer manifests out of the folders `backup`",
+        "{disk} belongs to a later restore, which has a newer backup, from {}: that cluster may have erased data that an older backup refers to. To use an older backup anyway, move the newer manifests out of the `backup` directories",
         utc_minute(*cut)
     )]
     LaterRestore { disk: String, cut: Time },
     #[error(
-        "the cluster still answers at {address}, and a restore would take its disks away. If its metadata is lost, even if only the shards' metadata, stop its services on all hosts first"
+        "the cluster is still responding at {address}, and a restore would take over its disks. If its metadata is lost, even if only the shards' metadata, stop its services on all hosts first"
     )]
     Answers { address: String },
     #[error(
-        "a closed cluster answers at {address}, where the old one had a host. Stop it, or check that --secret-file names the old secret, which is needed to tell whether it is the same cluster"
+        "a closed cluster is responding at {address}, the address of one of the old cluster's hosts. Stop it, or check that --secret-file points to the old secret, which is needed to tell whether it is the same cluster"
     )]
     MayAnswer { address: String },
 
@@ -95,11 +97,11 @@ pub enum Error {
     #[error("{}: it is in use: stop the services that use it", .0.display())]
     InUse(PathBuf),
     #[error(
-        "{}: it has metadata that looks complete, and may be newer than any backup. Start the cluster, or see `eggsctl recover` if other hosts are lost. To restore anyway, for example if a store is damaged, move the folder `shard` elsewhere",
+        "{}: it contains metadata that looks complete, and may be newer than any backup. Start the cluster, or see `eggsctl recover` if other hosts are lost. To restore anyway, for example if a store is damaged, move the `shard` directory elsewhere",
         .0.display()
     )]
     HasStores(PathBuf),
-    #[error("{}: it is a mount point, which cannot be moved aside: unmount it, or choose another --data directory", .0.display())]
+    #[error("{}: it is a mount point, which cannot be renamed: unmount it, or choose another --data directory", .0.display())]
     MountPoint(PathBuf),
     #[error("{}: it belongs to another user: run this with `sudo -u '#{owner}'`, or change its owner", path.display())]
     OtherUser { path: PathBuf, owner: u32 },
@@ -109,21 +111,23 @@ pub enum Error {
     )]
     DiskInTheWay(PathBuf),
 
-    #[error("this needs the cluster secret: run it on a host, and name the secret's file with --secret-file")]
+    #[error(
+        "this command needs the cluster secret: run it on a cluster host, and specify the secret file with --secret-file"
+    )]
     NoSecret,
     #[error("this cluster has no backups until all its hosts are upgraded")]
     NotUpgraded,
-    #[error("no janitor reports backups: `eggsctl doctor` says why")]
+    #[error("no janitor is reporting backup status: run `eggsctl doctor` to find out why")]
     NoJanitor,
-    #[error("there is no backup yet: `eggsctl backup now` makes one")]
+    #[error("there is no backup yet: create one with `eggsctl backup now`")]
     NoPlace,
-    #[error("{0} has no backup: `eggsctl backup status` lists the places")]
+    #[error("{0} has no backup: `eggsctl backup status` lists the backup locations")]
     NotAPlace(BlockServiceId),
     #[error(
-        "the backups were not held for the whole drill, perhaps because another drill has ended: run it again"
+        "the hold on the backups was released during the drill, perhaps because another drill finished: run the drill again"
     )]
     HoldEnded,
-    #[error("the copy of the metadata fails to run: {0}")]
+    #[error("the copy of the metadata failed to run: {0}")]
     Copy(#[source] Box<StartError>),
     #[error("interrupted")]
     Stopped,
@@ -132,7 +136,7 @@ pub enum Error {
     Io { path: PathBuf, error: io::Error },
     #[error("the new stores cannot be written: {0}")]
     Store(#[from] ConsensusError),
-    #[error("the system has no entropy: {0}")]
+    #[error("cannot get random bytes from the system: {0}")]
     Entropy(String),
     #[error(transparent)]
     Directory(#[from] DirectoryError),

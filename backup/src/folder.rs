@@ -47,7 +47,7 @@ impl WorkFolder {
 impl Drop for WorkFolder {
     fn drop(&mut self) {
         if let Err(error) = fs::remove_dir_all(&self.path) {
-            tracing::warn!(path = %self.path.display(), %error, "a scratch folder cannot be removed");
+            tracing::warn!(path = %self.path.display(), %error, "a temporary directory cannot be removed");
         }
     }
 }

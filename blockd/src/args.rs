@@ -124,7 +124,7 @@ impl DiskSpec {
 /// Returns a human-readable description of the expected format.
 pub fn bucket(text: &str) -> Result<Address, String> {
     let found = text.rsplit_once(':').filter(|(_, class)| class.eq_ignore_ascii_case("CLOUD"));
-    found.ok_or("a bucket has the class CLOUD, as in s3://bucket/prefix:CLOUD")?.0.parse()
+    found.ok_or("a bucket must have the class CLOUD, as in s3://bucket/prefix:CLOUD")?.0.parse()
 }
 
 /// Opens these buckets with credentials from the environment.
@@ -157,7 +157,9 @@ pub fn storage_class(text: &str) -> Result<u8, String> {
     match text.to_ascii_uppercase().as_str() {
         "HDD" => return Ok(CLASS_HDD),
         "FLASH" => return Ok(CLASS_FLASH),
-        "CLOUD" => return Err("only a bucket has the class CLOUD, as in s3://bucket/prefix:CLOUD".to_owned()),
+        "CLOUD" => {
+            return Err("only a bucket can have the class CLOUD, as in s3://bucket/prefix:CLOUD".to_owned());
+        }
         _ => {}
     }
     match text.parse() {

@@ -155,7 +155,7 @@ impl BucketBlockService {
         let until = refusal.map(|_| Instant::now() + REFUSED_PAUSE);
         self.state.lock().refused_until = until;
         if let Some(why) = refusal {
-            tracing::error!(bucket = %self.objects.address(), why, "bucket is refused by the cluster");
+            tracing::error!(bucket = %self.objects.address(), why, "bucket was rejected by the cluster");
         }
     }
 
@@ -299,7 +299,7 @@ impl BucketBlockService {
                 sent += bytes.len();
                 while !bytes.is_empty() {
                     if !deliver(bytes.split_to(bytes.len().min(DATA_MESSAGE_BYTES))).await {
-                        return Err(self.refusal(BlockError::Busy, "the reader does not keep up"));
+                        return Err(self.refusal(BlockError::Busy, "the reader is too slow"));
                     }
                 }
             }
@@ -382,7 +382,7 @@ impl BucketBlockService {
     }
 
     fn coding(&self) -> Answer<&Coding> {
-        self.coding.get().ok_or_else(|| self.refusal(BlockError::Busy, "its identity was not read yet"))
+        self.coding.get().ok_or_else(|| self.refusal(BlockError::Busy, "its identity has not been read yet"))
     }
 
     fn identity(&self) -> Answer<&Identity> {

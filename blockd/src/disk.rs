@@ -234,7 +234,7 @@ impl Disk {
                 Err(error) if error.problem.is_shortage() && !self.state.lock().closed => {
                     if !std::mem::replace(&mut logged, true) {
                         let why = error.problem.to_string();
-                        tracing::warn!(path = %self.path().display(), why, "disk cannot be opened for now");
+                        tracing::warn!(path = %self.path().display(), why, "disk currently cannot be opened");
                     }
                     self.config.options.progress.answered();
                     std::thread::sleep(SHORTAGE_PAUSE);
@@ -334,7 +334,9 @@ impl Disk {
         if let Some((known, _)) = self.state.lock().known
             && known != id
         {
-            return Err(OpenProblem::Mismatch(format!("another disk ({id}) is in the place of {known}")));
+            return Err(OpenProblem::Mismatch(format!(
+                "a different disk ({id}) was found in place of {known}"
+            )));
         }
         let mut ids = self.ids.lock();
         let first = ids.entry(id).or_insert_with(|| self.config.path.clone());
@@ -374,7 +376,7 @@ impl Disk {
         }
         if *self.ids.lock().entry(id).or_insert_with(|| self.config.path.clone()) == self.config.path {
             state.known = Some((id, key));
-            tracing::info!(path = %self.path().display(), %id, "the cluster remembers the lost disk's id");
+            tracing::info!(path = %self.path().display(), %id, "retrieved the lost disk's id from the cluster");
         }
     }
 
@@ -399,7 +401,7 @@ impl Disk {
     pub fn refuse(&self, why: &str) {
         let mut state = self.state.lock();
         if state.refused.is_none() {
-            tracing::error!(path = %self.path().display(), why, "disk is refused by the cluster, and not served");
+            tracing::error!(path = %self.path().display(), why, "disk was rejected by the cluster, and is not being served");
         }
         state.refused = Some(ClusterRejection { why: why.to_owned(), until: Instant::now() + REFUSED_PAUSE });
     }
@@ -407,7 +409,7 @@ impl Disk {
     /// Records that the cluster accepts the disk.
     pub fn accept(&self) {
         if self.state.lock().refused.take().is_some() {
-            tracing::info!(path = %self.path().display(), "disk is not refused any more");
+            tracing::info!(path = %self.path().display(), "disk is no longer rejected by the cluster");
         }
     }
 
@@ -463,7 +465,7 @@ impl Disk {
             Err(CheckError::Lost(why)) => self.lose(&why),
             Err(CheckError::Blind(error)) => {
                 if !std::mem::replace(&mut self.state.lock().out_of_resources, true) {
-                    tracing::warn!(path = %self.path().display(), %error, "disk cannot be checked for now");
+                    tracing::warn!(path = %self.path().display(), %error, "disk currently cannot be checked");
                 }
             }
             Ok(()) => {
@@ -563,7 +565,7 @@ impl Disk {
     /// Returns a description of the problem if a check, write or sync has been running for too long.
     fn hangs(&self, state: &DiskRuntimeState, store: &Store) -> Option<&'static str> {
         if state.checking_since.is_some_and(|since| since.elapsed() > CHECK_MAX) {
-            return Some("it does not answer");
+            return Some("it is not responding");
         }
         (store.underway() > self.underway_max()).then_some("a write to it is stalled")
     }

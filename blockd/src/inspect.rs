@@ -159,7 +159,7 @@ fn show(out: &mut impl Write, path: &Path, mut count: impl FnMut(InspectedBlock)
         writeln!(out, "taken over by cluster {}, in restore {}", owner.cluster, owner.restores)?;
     }
     if peeked.is_some_and(|peeked| peeked.has_backup) {
-        writeln!(out, "it has a backup of the metadata, which `eggsctl restore` reads")?;
+        writeln!(out, "it contains a metadata backup, which `eggsctl restore` can read")?;
     }
     writeln!(out, "{:16} {:8} {:>10} {:>10} {:8} verdict", "block", "segment", "offset", "size", "crc")?;
     inspect(path, |found| {

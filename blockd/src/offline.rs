@@ -61,9 +61,9 @@ impl From<Unusable> for OfflineError {
     fn from(unusable: Unusable) -> OfflineError {
         match unusable {
             Unusable::NoIdentity => OfflineError::NoIdentity,
-            Unusable::Unknown => {
-                OfflineError::Newer("its object 'identity' is damaged, or of a newer version".to_owned())
-            }
+            Unusable::Unknown => OfflineError::Newer(
+                "its object 'identity' is damaged, or was written by a newer version".to_owned(),
+            ),
             Unusable::KeyMissing => OfflineError::KeyMissing,
             Unusable::WrongKey => OfflineError::WrongKey,
             Unusable::MadePlain => OfflineError::Damaged(unusable.to_string()),

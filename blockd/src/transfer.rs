@@ -150,7 +150,7 @@ pub async fn outcome<T>(
     match timeout(wait, task).await {
         Ok(Ok(result)) => result,
         Ok(Err(_)) => Err(Refusal::new(BlockError::Internal, what())),
-        Err(_) => Err(Refusal::new(BlockError::Busy, format!("{}: the disk does not answer", what()))),
+        Err(_) => Err(Refusal::new(BlockError::Busy, format!("{}: the disk is not responding", what()))),
     }
 }
 

@@ -35,8 +35,7 @@ const UNNAMED_BYTES_MAX: u64 = 256 << 20;
 const DEPTH_MAX: usize = 10_000;
 
 /// Human-readable explanation of why every operation fails with `ENOTCONN`.
-pub(crate) const DEAD: &str =
-    "the process that had mounted the backing has died; `eggsctl chaos umount` all its mounts first";
+pub(crate) const DEAD: &str = "the process that mounted the backing directory has died; run `eggsctl chaos umount` on all its mounts first";
 
 const SET_GID: u32 = 0o2000;
 const SET_ID: u32 = 0o6000;

@@ -71,7 +71,7 @@ pub(crate) fn last_message(mut stderr_file: File) -> Error {
     let mut bytes = Vec::new();
     let _ = stderr_file.rewind().and_then(|()| stderr_file.take(1 << 20).read_to_end(&mut bytes));
     let text = String::from_utf8_lossy(&bytes);
-    let line = text.lines().last().unwrap_or("a process in the background has ended without a message");
+    let line = text.lines().last().unwrap_or("a background process exited without a message");
     let reason = line
         .strip_prefix("eggsctl: ")
         .and_then(|rest| rest.split_once(": "))

@@ -114,13 +114,17 @@ pub fn mount(
     {
         return Err(Error::at(
             &options.mountpoint,
-            "the mountpoint and the backing must not be inside each other",
+            "the mountpoint and the backing directory must not be inside each other",
         ));
     }
     let outside = |typed: &PathBuf| {
         let path = mountpoints::outside_mounts(typed, Some(&mountpoint))?;
         let is_inside = backing.as_ref().is_some_and(|backing| path.starts_with(backing));
-        if is_inside { Err(Error::at(typed, "it must not be in the backing")) } else { Ok(path) }
+        if is_inside {
+            Err(Error::at(typed, "it must not be inside the backing directory"))
+        } else {
+            Ok(path)
+        }
     };
     let log = match &options.log {
         None => None,
@@ -281,6 +285,6 @@ fn ask(
 fn refusal(response: Response) -> Error {
     match response {
         Response::Refused(reason) => Error(reason),
-        other => Error(format!("the server has answered {other:?}")),
+        other => Error(format!("unexpected reply from the server: {other:?}")),
     }
 }

@@ -197,8 +197,9 @@ impl Engine {
         let Some(schedule) = self.schedule.take() else { return };
         let recorded = schedule.next().map_or_else(|| "has ended".to_owned(), |next| format!("has `{next}`"));
         let number = schedule.taken() + 1;
-        let text =
-            format!("request {number} is `{asked}`, but the trace {recorded}; from here on the seed decides");
+        let text = format!(
+            "request {number} is `{asked}`, but the trace {recorded}; from here on, behaviour is determined by the seed"
+        );
         self.journal.log(mount, &text);
         (self.departure, self.clock) = (Some(text), (schedule.time(), Instant::now()));
         for WaitingRequest { request, reply, .. } in std::mem::take(&mut self.held) {
@@ -250,7 +251,8 @@ impl Engine {
         };
         let mut reasons = filesystem.world.reasons();
         if reasons.is_empty() && matches!(answer, Err(Errno::STALE)) {
-            let text = "ESTALE: the backing has changed since the kernel looked the path up".to_owned();
+            let text =
+                "ESTALE: the backing directory has changed since the kernel looked the path up".to_owned();
             reasons.push(Reason { text, cause: None });
         }
         if matches!(answer, Err(Errno::NOTCONN)) {

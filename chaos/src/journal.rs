@@ -104,7 +104,10 @@ impl RequestJournal {
             Some((present, _)) if present == path => Ok(None),
             Some((present, _)) => Err(Error::at(
                 path,
-                format!("a backing can have only one trace, and this one already has {}", present.display()),
+                format!(
+                    "a backing directory can have only one trace, and this one already has {}",
+                    present.display()
+                ),
             )),
             None => Ok(Some((path.to_owned(), open(path, File::options().write(true))?))),
         }

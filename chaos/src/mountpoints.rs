@@ -21,7 +21,7 @@ const TABLE: &str = "/proc/self/mountinfo";
 pub(crate) fn free_mountpoint(typed: &Path) -> Result<PathBuf> {
     let mountpoint = match full(typed) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            return Err(Error::at(typed, "no such file or directory; make the mountpoint first"));
+            return Err(Error::at(typed, "no such file or directory; create the mountpoint first"));
         }
         found => found.at(typed)?,
     };
@@ -82,7 +82,7 @@ pub(crate) fn over(path: &Path) -> Result<Option<Mounted>> {
 pub(crate) fn at(mountpoint: &Path) -> Result<Option<Mounted>> {
     match Mounted::at(mountpoint).at(TABLE)? {
         Some(mounted) if !mounted.is_fuse(SUBTYPE) => {
-            Err(Error::at(mountpoint, "what is mounted there is not a chaos mount"))
+            Err(Error::at(mountpoint, "the filesystem mounted there is not a chaos mount"))
         }
         mounted => Ok(mounted),
     }

@@ -68,7 +68,7 @@ impl Recording {
             1..=CLIENTS_MAX => Ok(recording),
             mounts => Err(Error::at(
                 path,
-                format!("a trace has 1 to {CLIENTS_MAX} mounts, and this file has {mounts}"),
+                format!("a trace must have 1 to {CLIENTS_MAX} mounts, but this file has {mounts}"),
             )),
         }
     }

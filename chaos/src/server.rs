@@ -174,7 +174,10 @@ impl ChaosServer {
             return Err(Error::at(mountpoint, "already mounted"));
         }
         if mounts.live.len() >= MOUNTS_MAX {
-            return Err(Error::at(mountpoint, format!("a backing has at most {MOUNTS_MAX} mounts")));
+            return Err(Error::at(
+                mountpoint,
+                format!("a backing directory can have at most {MOUNTS_MAX} mounts"),
+            ));
         }
         if self.engine.lock()?.filesystem.backing.is_dead() {
             return Err(Error::at(mountpoint, DEAD));
@@ -187,7 +190,8 @@ impl ChaosServer {
         let trace =
             options.trace.as_ref().map_or(Ok(None), |path| self.engine.lock()?.journal.open_trace(path))?;
         let client = self.engine.lock()?.filesystem.world.id_for(&name);
-        let client = client.ok_or_else(|| Error::at(&name, "the backing has had too many clients"))?;
+        let client = client
+            .ok_or_else(|| Error::at(&name, "the backing directory has reached its limit of client names"))?;
         let mount = MountId(mounts.made);
         mounts.made += 1;
         let caller = RequestOrigin { mount, client, pid: 0, allow_other: options.allow_other };
@@ -319,8 +323,9 @@ impl ChaosServer {
     }
 
     fn set(&self, mountpoint: &Path, settings: &Settings) -> Result<Joined> {
-        let (mount, client) =
-            self.mount_at(mountpoint).ok_or_else(|| Error::at(mountpoint, "its server does not know it"))?;
+        let (mount, client) = self
+            .mount_at(mountpoint)
+            .ok_or_else(|| Error::at(mountpoint, "its server has no record of this mount"))?;
         let mut engine = self.engine.lock()?;
         let world = &mut engine.filesystem.world;
         let name = world.name(client).to_owned();

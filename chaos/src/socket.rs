@@ -114,7 +114,7 @@ impl ControlConnection {
                 Err(error) if error.kind() == io::ErrorKind::ConnectionReset => return Ok(None),
                 Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
                 Err(_) if began.elapsed() >= limit => {
-                    return Err(io::Error::new(io::ErrorKind::TimedOut, "its server does not answer"));
+                    return Err(io::Error::new(io::ErrorKind::TimedOut, "its server does not respond"));
                 }
                 Err(_) => {}
             }

@@ -43,7 +43,7 @@ impl fmt::Display for Verdict {
             Verdict::Passed => write!(out, "passed"),
             Verdict::Exited(code) => write!(out, "failed with exit code {code}"),
             Verdict::Killed(signal) => write!(out, "was killed by signal {signal}"),
-            Verdict::TimedOut(limit) => write!(out, "did not end within {limit:?}"),
+            Verdict::TimedOut(limit) => write!(out, "did not finish within {limit:?}"),
         }
     }
 }
@@ -136,7 +136,7 @@ impl Trial<'_> {
     /// descendants can be killed.
     fn start(&self, folder: &Path, mountpoints: &[PathBuf], children: &mut Vec<Child>) -> Result<()> {
         let (program, arguments) =
-            self.command.split_first().ok_or_else(|| Error("there is no command".to_owned()))?;
+            self.command.split_first().ok_or_else(|| Error("no command was given".to_owned()))?;
         let output = File::options().create(true).append(true).open(folder.join(OUTPUT)).at(folder)?;
         for (mountpoint, number) in
             mountpoints.iter().zip(1..).take(if self.plan.each { usize::MAX } else { 1 })

@@ -205,7 +205,7 @@ impl ClientError {
     /// another cluster.
     pub(crate) fn login_elsewhere(addresses: &[String], file: &Path) -> ClientError {
         let reason = format!(
-            "permission denied: this cluster is closed; your login is for another cluster at {}, or from before a new secret, so {} was not sent; log in with `eggsctl login`",
+            "permission denied: this cluster is closed; your login is for another cluster at {}, or predates a change of the cluster secret, so {} was not sent; log in with `eggsctl login`",
             addresses.join(", "),
             file.display()
         );
@@ -222,7 +222,7 @@ impl ClientError {
     /// Creates the error for a login that a closed cluster does not accept.
     pub(crate) fn login_refused(name: &str) -> ClientError {
         let reason = format!(
-            "permission denied: this cluster is closed and does not accept the login of {name}, which has expired or was ended; ask an admin for a new one and run `eggsctl login`, or remove it with `eggsctl logout`"
+            "permission denied: this cluster is closed and does not accept the login of {name}, which has expired or was revoked; ask an admin for a new one and run `eggsctl login`, or remove it with `eggsctl logout`"
         );
         ClientError::refused(Refusal::PermissionDenied, reason, "cluster")
     }

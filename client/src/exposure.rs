@@ -37,7 +37,7 @@ impl<'a> Internal<'a> {
             let entered = now.expire_ns.filter(|&age_ns| age_ns < before.expire_ns.unwrap_or(ALL_TIME));
             let shortest = carried.chain(entered).min().filter(|&age_ns| age_ns != ALL_TIME);
             let note = |age_ns: u64| {
-                format!("the policy expire deletes files there after {}", period(age_ns / 1_000_000_000))
+                format!("the `expire` policy deletes files there after {}", period(age_ns / 1_000_000_000))
             };
             let mut notes = Vec::from_iter(shortest.map(note));
             now.above.retain(|directory| !before.above.contains(directory));
@@ -99,12 +99,12 @@ impl Client {
         links.retain(|link| linked.contains(&link.directory));
         linked.retain(|&directory| links.iter().all(|link| link.directory != directory));
         links.retain(|link| link.at.is_none() && (link.file.is_empty() || tree.contains(&link.directory)));
-        let own = links
-            .iter()
-            .map(|link| format!("a share link shows files there; `eggsctl share rm {}` revokes it", link.id));
+        let own = links.iter().map(|link| {
+            format!("a share link exposes files there; `eggsctl share rm {}` revokes it", link.id)
+        });
         Ok(own
             .chain(
-                (!linked.is_empty()).then(|| "a share link of another user may show files there".to_owned()),
+                (!linked.is_empty()).then(|| "another user's share link may expose files there".to_owned()),
             )
             .collect())
     }

@@ -195,7 +195,7 @@ impl Key {
 
     fn putting(&self, value: Bytes, lifetime: Option<Duration>) -> Result<Op> {
         if value.len() > VALUE_BYTES_MAX {
-            let reason = format!("a key holds at most {VALUE_BYTES_MAX} bytes");
+            let reason = format!("a key's value cannot exceed {VALUE_BYTES_MAX} bytes");
             return Err(ClientError::refused(Refusal::TooLarge, reason, self.what()));
         }
         let directory = self.directory.inode.0;

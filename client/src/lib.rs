@@ -226,7 +226,7 @@ impl Client {
         let mut doubts = doubt::all(&self.cluster_map().await?).into_iter();
         match doubts.find(|doubt| matches!(doubt, Doubt::ClockJump(_) | Doubt::Lead(_))) {
             Some(doubt) => Err(ClientError::Invalid(format!(
-                "no lock can be timed now, because {doubt}: see `eggsctl status`"
+                "a lock's expiry time cannot be set reliably now, because {doubt}: see `eggsctl status`"
             ))),
             None => Ok(self.date()),
         }

@@ -184,7 +184,9 @@ impl<'a> NewLock<'a> {
             Some(slots @ 1..=FILE_CLAIMS_MAX) => {
                 Ok(pb::LockRange { first: 0, last: (slots - 1).into(), exclusive: true, any_byte: true })
             }
-            Some(_) => Err(ClientError::Invalid(format!("a lock has from 1 to {FILE_CLAIMS_MAX} slots"))),
+            Some(_) => {
+                Err(ClientError::Invalid(format!("a lock must have from 1 to {FILE_CLAIMS_MAX} slots")))
+            }
         }
     }
 

@@ -136,11 +136,15 @@ impl Metrics {
             ("request_retries_total", "Times a request was sent again.", by_kind(|of| of.retries)),
             ("block_read_bytes_total", "Bytes fetched from disks.", one(self.block_bytes_read)),
             ("block_written_bytes_total", "Bytes written to disks.", one(self.block_bytes_written)),
-            ("hedges_total", "Late fetches for which other blocks were fetched.", one(self.hedges)),
+            ("hedges_total", "Slow fetches for which alternative blocks were requested.", one(self.hedges)),
             ("reconstructions_total", "Reads that computed data from parity.", one(self.reconstructions)),
-            ("cache_hits_total", "Reads that the host's cache has answered.", one(cache.hits)),
+            ("cache_hits_total", "Reads served from the host's cache.", one(cache.hits)),
             ("cache_hit_bytes_total", "Bytes read from the host's cache.", one(cache.hit_bytes)),
-            ("cache_misses_total", "Reads that were fetched for the cache.", one(cache.misses)),
+            (
+                "cache_misses_total",
+                "Reads that missed the cache and were fetched to fill it.",
+                one(cache.misses),
+            ),
             ("cache_late_total", "Reads for which the cache was too slow.", one(cache.late)),
             ("cache_written_bytes_total", "Bytes written to the cache.", one(cache.written_bytes)),
             (
@@ -150,15 +154,23 @@ impl Metrics {
             ),
             ("cache_evicted_bytes_total", "Bytes pruned from the cache.", one(cache.evicted_bytes)),
             ("cache_errors_total", "Failures of the cache's disk.", one(cache.errors)),
-            ("peer_hits_total", "Pieces that peers had.", one(cache.peer_hits)),
-            ("peer_misses_total", "Pieces that peers have fetched.", one(cache.peer_misses)),
+            ("peer_hits_total", "Pieces served from a peer's cache.", one(cache.peer_hits)),
+            (
+                "peer_misses_total",
+                "Pieces that a peer had to fetch from the cluster.",
+                one(cache.peer_misses),
+            ),
             ("peer_bytes_total", "Bytes read from peers.", one(cache.peer_bytes)),
             (
                 "peer_failures_total",
-                "Pieces for which a peer was late, or has failed.",
+                "Pieces for which a peer was too slow or failed.",
                 one(cache.peer_failures),
             ),
-            ("offline_answers_total", "Look-ups answered without the cluster.", one(self.offline_answers)),
+            (
+                "offline_answers_total",
+                "Lookups served without contacting the cluster.",
+                one(self.offline_answers),
+            ),
         ] {
             family(name, "counter", help, samples);
         }

@@ -75,10 +75,10 @@ pub enum PublishError {
     /// An earlier call exchanged the two trees at the instant `at`, and was interrupted. The staging path
     /// holds the old tree, plus anything that was written into it since. Remove it, and stage the new tree
     /// again.
-    #[error("the staging path has the old tree of an interrupted call")]
+    #[error("the staging path still contains the old tree from an interrupted publish")]
     Interrupted { at: Time },
     /// The destination is a directory, but the staged entry is not.
-    #[error("only a directory can take the place of a directory")]
+    #[error("a directory can only be replaced by another directory")]
     NotDirectory,
     /// A request failed. After [`ClientError::Unreachable`], the tree may have been published nevertheless.
     #[error(transparent)]

@@ -272,7 +272,7 @@ impl DriverTask {
                         // Lost proposals are repeated after a while. The effect says which one succeeded.
                         let proposed = consensus.write(GROUP, SessionId(0), 0, move |_, _| Ok(command));
                         if let Ok(Err(error)) = tokio::time::timeout(RECORD_TIMEOUT, proposed).await {
-                            tracing::debug!(%error, "could not record the ends of transactions");
+                            tracing::debug!(%error, "could not record the completion of transactions");
                         }
                     });
                 }

@@ -314,7 +314,7 @@ async fn three_replicas_act_as_one_and_survive_losing_a_host() {
     while began.elapsed() < Duration::from_secs(4) {
         for host in &hosts {
             if let Err(error) = ask_shard(&host.address, list(0), 0).await {
-                assert!(!error.message.contains("none leads"), "{error:?}");
+                assert!(!error.message.contains("no leader has been elected"), "{error:?}");
             }
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
@@ -358,7 +358,7 @@ async fn three_replicas_act_as_one_and_survive_losing_a_host() {
     hosts.remove(0).stop().await;
     hosts.remove(0).stop().await;
     let missing: Vec<&str> = names_of.into_iter().filter(|name| *name != gone).collect();
-    let expected = format!("no quorum: 1 of 3 replicas answer; missing hosts {}", missing.join(", "));
+    let expected = format!("no quorum: 1 of 3 replicas are responding; missing hosts {}", missing.join(", "));
     let deadline = Instant::now() + PATIENCE;
     let mut said = String::new();
     let mut of_crossdir = String::new();

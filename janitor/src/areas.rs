@@ -84,7 +84,7 @@ async fn round(
         }
         for (number, state) in done {
             context.client.finish_area(number, state).await?;
-            tracing::info!(area = number, ?state, "finished the tree of an area");
+            tracing::info!(area = number, ?state, "finished marking an area's directory tree");
             markings.remove(&(number, state));
         }
     }

@@ -38,7 +38,7 @@ const AT_REST: u32 = 12;
 /// Maximum number of directories per host that a round starts with.
 const DIRECTORIES: u32 = 512;
 const HOSTS_IN_FLIGHT: usize = 16;
-const WAITS: &str = "waiting for a directory operation that does not finish (`eggsctl txn list`)";
+const WAITS: &str = "waiting for a directory operation that is stuck (`eggsctl txn list`)";
 
 pub(crate) async fn run(context: &JanitorContext) {
     let interval = context.collect_interval();
@@ -117,7 +117,7 @@ async fn is_active(context: &JanitorContext, was_paused: &mut bool) -> bool {
     context.lateness.lock().stop();
     if context.map.get().collection_paused {
         context.board.update(Collect, 0, context.now(), |task| {
-            (task.paused, task.state) = (true, "paused: `eggsctl gc run` continues it".to_owned());
+            (task.paused, task.state) = (true, "paused: `eggsctl gc run` resumes it".to_owned());
         });
         *was_paused = true;
     }
@@ -187,7 +187,7 @@ async fn due(context: &JanitorContext, share: Share) -> (Vec<pb::ListDueReply>, 
     let hosts = context.upkeep.hosts_of(|shard| share.owns(shard));
     let asked = stream::iter(hosts).map(|host| async move {
         let reply = context.upkeep.due_directories(host, op).await;
-        reply.inspect_err(|error| tracing::debug!(%error, "cannot list the due directories of a host")).ok()
+        reply.inspect_err(|error| tracing::debug!(%error, "cannot list a host's directories that are due for collection")).ok()
     });
     let replies: Vec<Option<pb::ListDueReply>> = asked.buffer_unordered(HOSTS_IN_FLIGHT).collect().await;
     let is_whole = replies.iter().all(Option::is_some);

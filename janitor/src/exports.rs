@@ -84,16 +84,14 @@ impl OpenBucket {
 /// The reason why a round did not finish.
 #[derive(Debug, thiserror::Error)]
 enum ExportRoundError {
-    #[error("its directory was removed; the bucket stays as it is")]
+    #[error("the exported directory was removed; the bucket is left unchanged")]
     NoDirectory,
     #[error(
-        "all its files are gone; the bucket stays as it is. `eggsctl undelete -r --at {complete_at} PATH` brings them back. \
-         Or put any file into the directory, and the export deletes the old objects"
+        "all exported files were deleted; the bucket is left unchanged. `eggsctl undelete -r --at {complete_at} PATH` restores them. Or put any file into the directory, and the export will delete the old objects"
     )]
     Emptied { complete_at: u64 },
     #[error(
-        "it belongs to the cluster from which this one was copied, or to another image of it; the bucket stays as it is. \
-         If that cluster has stopped permanently, repeat `eggsctl export add` here, which undoes its changes in the bucket"
+        "the export belongs to the cluster from which this one was copied, or to another copy of it; the bucket is left unchanged. If that cluster has stopped permanently, repeat `eggsctl export add` here, which undoes that cluster's changes in the bucket"
     )]
     Foreign,
     #[error(transparent)]

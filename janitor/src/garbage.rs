@@ -36,7 +36,7 @@ const AT_REST: u32 = 4;
 const GATHER: Duration = Duration::from_secs(2);
 /// While garbage waits for the backups of another janitor, the map is requested this often.
 const MAP_AGE_MAX: Duration = Duration::from_millis(500);
-const UNSURE: &str = "after `eggsctl recover`, purged files keep their space until fsck has run";
+const UNSURE: &str = "after `eggsctl recover`, the space of purged files is not freed until fsck has run";
 
 /// Results of one round over the shards of a share.
 #[derive(Debug, Default)]
@@ -136,7 +136,7 @@ impl GarbageRound {
         if waiting > 0 && self.waiting != before.waiting {
             tracing::info!(
                 blocks = waiting,
-                "unneeded blocks on read-only disks are erased once the disks take writes"
+                "unneeded blocks on read-only disks will be erased once the disks are writable"
             );
         }
         if self.erased > 0 {

@@ -41,7 +41,7 @@ async fn round(context: &JanitorContext) {
             };
             let Err(error) = reported else { continue };
             let path = String::from_utf8_lossy(&request.path);
-            tracing::warn!(?path, %error, "cannot hand over the settings of a tree; trying again");
+            tracing::warn!(?path, %error, "cannot transfer the settings to the new tree; retrying");
         }
         unsettled.extend(request.tops());
     }
@@ -104,7 +104,9 @@ async fn finish(handover: &mut Handover, copied: Result<()>) -> Result<Result<()
     let finished = if_final(handover.finish().await)?;
     Ok(copied.and(finished).map_err(|error| ClientError::Refused {
         kind: Refusal::Other,
-        reason: format!("the new tree has its name, but some settings are only in the old one: {error}"),
+        reason: format!(
+            "the new tree was published, but some settings were not transferred from the old one: {error}"
+        ),
         path: String::new(),
     }))
 }

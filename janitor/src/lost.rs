@@ -74,7 +74,7 @@ fn too_many(away: usize, given_up: usize, unasked: &str) -> String {
         text.push(',');
     }
     text.push_str(&format!(
-        " more than the janitor removes by itself ({unasked}): bring them back, or `eggsctl disk remove` those that are lost"
+        " more than the janitor removes automatically ({unasked}): bring them back online, or `eggsctl disk remove` those that are lost"
     ));
     text
 }

@@ -41,7 +41,7 @@ pub(crate) async fn run(context: &JanitorContext) {
             })
             .await;
         if let Err(error) = watch.round(context).await {
-            tracing::debug!(%error, "cannot look for killed moves");
+            tracing::debug!(%error, "cannot search for interrupted moves");
         }
     }
 }
@@ -71,7 +71,7 @@ impl KilledMoveMonitor {
                 if suspects.contains(&mover.directory)
                     && let Err(error) = Box::pin(remove_copy(context, &mover)).await
                 {
-                    tracing::warn!(%error, "cannot remove the copy left by a killed move");
+                    tracing::warn!(%error, "cannot remove the copy left by an interrupted move");
                 }
             }
         }

@@ -22,7 +22,7 @@ pub(crate) async fn run(context: &JanitorContext) {
                 );
             }
             Err(error) => {
-                tracing::warn!(%error, "purged files keep their space until `eggsctl fsck` succeeds");
+                tracing::warn!(%error, "the space of purged files is not freed until `eggsctl fsck` succeeds");
             }
         }
         tokio::time::sleep(PAUSE).await;

@@ -267,7 +267,7 @@ impl RepairRound {
         if findings != pb::ListBadBlocks::default()
             && let Err(error) = self.context.bad_blocks(findings).await
         {
-            tracing::debug!(%error, "cannot clear the reports of intact blocks yet");
+            tracing::debug!(%error, "cannot yet clear the bad-block reports for blocks that are intact");
         }
         self.tell(services, &nothing_on, found.as_ref().err());
         (nothing_on, found)
@@ -576,7 +576,7 @@ fn work_begins(found: usize, after: Duration) -> bool {
 }
 
 fn waits(spans: u64, trouble: &str) -> String {
-    format!("{} for the next try: {trouble}", text::count(spans, "span waits", "spans wait"))
+    format!("{} to be retried: {trouble}", text::count(spans, "span waits", "spans wait"))
 }
 
 fn clamped(redundancy: i32) -> u32 {

@@ -150,7 +150,7 @@ async fn work(context: &JanitorContext, job: &pb::Job) {
             return;
         }
         if context.are_backups_overdue() {
-            return jobs::report_progress(context, job, &progress, "waiting until backups work again");
+            return jobs::report_progress(context, job, &progress, "waiting until backups succeed again");
         }
         match page(context, &claims, &mut directories, &mut progress, &mut way, &mut pass, job).await {
             Ok(()) => {}
@@ -217,7 +217,7 @@ async fn page(
             match file(context, claims, directory, &entry, pass).await {
                 Ok(RestripeOutcome::Spared(need)) => {
                     let name = entry.name_lossy();
-                    tracing::info!(file = %entry.target, %name, need = need.name(), path = job.path, "file keeps its redundancy");
+                    tracing::info!(file = %entry.target, %name, need = need.name(), path = job.path, "file skipped: it keeps its current redundancy");
                     *spared(progress, need, context.map.get().level) += 1;
                 }
                 Ok(RestripeOutcome::Written(0)) => {}

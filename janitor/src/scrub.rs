@@ -116,7 +116,7 @@ fn tell(context: &JanitorContext, round: &Round, shards: u64, last: Option<Time>
         let oldest = if round.oldest.is_unset() {
             "there were no files at the last pass".to_owned()
         } else {
-            format!("every file was checked within {}", ago(round.oldest))
+            format!("every file was checked within the last {}", ago(round.oldest))
         };
         task.state = match (shards, last) {
             (256, Some(_)) => format!("{} of {} files were due; {oldest}", round.files_checked, round.files),

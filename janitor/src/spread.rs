@@ -139,8 +139,8 @@ fn tell(context: &JanitorContext, tally: Tally, span_bytes: u64, trouble: Option
         task.state = match trouble {
             None if is_chosen => tally.to_string(),
             None => String::new(),
-            Some(error) if is_chosen => format!("{tally}; some are tried again later: {error}"),
-            Some(error) => format!("some are tried again later: {error}"),
+            Some(error) if is_chosen => format!("{tally}; some will be retried later: {error}"),
+            Some(error) => format!("some will be retried later: {error}"),
         };
     });
 }

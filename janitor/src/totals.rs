@@ -92,7 +92,7 @@ impl TotalsRound<'_> {
                 Ok(Some(page)) => self.climb(page).await,
                 Ok(None) => return None,
                 Err(error) => {
-                    tracing::debug!(%error, "cannot list pending totals of a shard");
+                    tracing::debug!(%error, "cannot list a shard's pending totals");
                     self.outcome.lock().is_incomplete = true;
                 }
             }

@@ -137,7 +137,7 @@ pub(crate) async fn erase(
     };
     for batch in blocks.chunks(BATCH) {
         if !gate::allows_sweep(&context.map.get()) {
-            return Err("the cluster is in doubt, or collection is paused".to_owned());
+            return Err("collection is paused, or suspended until the cluster's state is confirmed (see `eggsctl status`)".to_owned());
         }
         for proof in context.upkeep.erase_blocks(batch.iter().map(request).collect()).await {
             proof?;

@@ -132,9 +132,9 @@ impl CreditManager {
                     bill.places_since = asked_at;
                 }
                 let is_decided = answer?.until != 0 || is_full;
-                is_decided
-                    .then_some(())
-                    .ok_or_else(|| "the registry counts a tree that has a quota".to_owned())
+                is_decided.then_some(()).ok_or_else(|| {
+                    "the registry is still calculating the usage of a tree that has a quota".to_owned()
+                })
             }
         }
     }
@@ -148,7 +148,7 @@ impl CreditManager {
         let is_reserve = wanted.iter().any(|wanted| wanted.lease != 0);
         let since = asked_at.0.saturating_sub(if is_reserve { RESERVE_COUNT_NS } else { 0 });
         let op = pb::TakeCredit { since, wanted: wanted.to_vec(), ..Default::default() };
-        let late = |_| Err("the registry, which gives credit for quotas, does not answer".to_owned());
+        let late = |_| Err("the registry, which grants quota credit, is not responding".to_owned());
         timeout(ASK_MAX, self.quotas.ask(registry, op)).await.unwrap_or_else(late)
     }
 

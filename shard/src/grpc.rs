@@ -84,7 +84,7 @@ impl StepService for Grpc {
             request.header.as_ref().is_some_and(|header| self.0.secret.matches(&header.secret))
         };
         if !requests.iter().all(has_secret) {
-            return Err(Status::permission_denied("steps need the cluster secret"));
+            return Err(Status::permission_denied("transaction steps require the cluster secret"));
         }
         let call = Arc::new((Arc::clone(&self.0), metadata, extensions));
         let step = |(index, request)| {

@@ -434,7 +434,7 @@ pub(crate) fn entropy() -> u64 {
     // The system's entropy source worked at startup and is not expected to fail later. A cookie derived from
     // the clock could be guessed, so the only safe reaction is to abort.
     getrandom::u64().unwrap_or_else(|error| {
-        tracing::error!(%error, "no entropy from the system");
+        tracing::error!(%error, "cannot get random numbers from the system");
         std::process::abort()
     })
 }
@@ -450,9 +450,9 @@ fn unanswered(group: GroupId, why: Unanswered) -> pb::Error {
         }
         Unanswered::NotAgreed(why) => ShardError::Busy.with(format_args!("{group}: {why}")),
         Unanswered::Busy => ShardError::Busy.with(group),
-        Unanswered::Overloaded => {
-            ShardError::Busy.with(format_args!("{group}: other bulk writes are ahead")).overloaded()
-        }
+        Unanswered::Overloaded => ShardError::Busy
+            .with(format_args!("{group}: other bulk writes are queued ahead of this one"))
+            .overloaded(),
         Unanswered::Stopping => ShardError::Busy.with(format_args!("{group}: the daemon is stopping")),
         Unanswered::Storage(error) => internal(group, &error),
     }

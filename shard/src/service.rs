@@ -171,7 +171,7 @@ impl Service {
             let cluster = Arc::clone(&self.cluster.borrow());
             let due = move |view: &dyn Table, _| eggs_shard_core::level::due(view, &cluster).ok().flatten();
             if let Err(error) = self.tidy(usize::MAX, due).await {
-                tracing::warn!(%error, "shards could not be raised to a new level");
+                tracing::warn!(%error, "shards could not be upgraded to a new feature level");
             }
         })
     }

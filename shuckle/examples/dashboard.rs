@@ -82,7 +82,7 @@ async fn pretend(registry: Registry, stop: &CancellationToken) -> anyhow::Result
             registry.call(mount("io", "")).await?;
         }
         registry.call(mount("europa", "")).await?;
-        registry.call(mount("titan", "read of /log: no answer for 120 s")).await?;
+        registry.call(mount("titan", "read of /log: no response for 120 s")).await?;
         if round == 0 {
             let set = pb::SetFlags {
                 block_services: vec![disk_id(2)],

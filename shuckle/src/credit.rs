@@ -48,14 +48,14 @@ pub(crate) struct QuotaCreditState {
 }
 
 fn failed(error: &ClientError) -> pb::Error {
-    tracing::debug!(%error, "cannot read what a quota needs");
-    RegistryError::Busy.with("a shard does not answer")
+    tracing::debug!(%error, "cannot read the data needed to check a quota");
+    RegistryError::Busy.with("a shard is not responding")
 }
 
 impl Registry {
     pub(crate) async fn take_credit(&self, op: pb::TakeCredit) -> Result<pb::Credits, pb::Error> {
         if op.directories.len().max(op.measures.len()).max(op.wanted.len()) > LISTED_MAX {
-            return Err(RegistryError::Malformed.with("too many questions about quotas"));
+            return Err(RegistryError::Malformed.with("too many quota queries in one request"));
         }
         self.inner.shell.consensus.observe(Time(op.now));
         if op.notes_quotas {

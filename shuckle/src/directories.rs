@@ -66,7 +66,7 @@ impl DirectoryResolver {
         };
         let client = self.client.get_or_try_init(connect).await;
         client.map_err(|error| {
-            RegistryError::Busy.with(format_args!("the registry cannot ask shards: {error}"))
+            RegistryError::Busy.with(format_args!("the registry cannot query the shards: {error}"))
         })
     }
 
@@ -152,7 +152,7 @@ impl DirectoryResolver {
                 return Ok(());
             }
         }
-        let message = "files can be locked only under the policy object-lock: `eggsctl policy set DIRECTORY object-lock=on`";
+        let message = "files can be locked only where the `object-lock` policy is on: `eggsctl policy set DIRECTORY object-lock=on`";
         Err(pb::Error { message: message.to_owned(), ..RegistryError::Malformed.bare() })
     }
 
@@ -166,9 +166,9 @@ impl DirectoryResolver {
 
 /// Converts a client error. The details may name things that the user must not see, so they are only logged.
 fn failed(error: &ClientError) -> pb::Error {
-    tracing::debug!(%error, "cannot look at a directory");
+    tracing::debug!(%error, "cannot look up a directory");
     match error.refusal() {
         Some(_) => RegistryError::NotFound.with("the directory"),
-        None => RegistryError::Busy.with("a shard does not answer"),
+        None => RegistryError::Busy.with("a shard is not responding"),
     }
 }

@@ -83,7 +83,7 @@ async fn serve(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
     let router = service.router().merge(metrics::router(service.health()));
     match service.cluster() {
         Some(cluster) => tracing::info!(%address, %cluster, version = eggs_daemon::VERSION, "ready"),
-        None => tracing::info!(%address, version = eggs_daemon::VERSION, "ready to found or join a cluster"),
+        None => tracing::info!(%address, version = eggs_daemon::VERSION, "ready to create or join a cluster"),
     }
     systemd::ready();
     // The port closes after another host has taken over the leadership.

@@ -63,5 +63,5 @@ impl PurgeChecker {
 fn failed(error: &ClientError) -> pb::Error {
     tracing::info!(%error, "cannot check a purge");
     let code = if error.is_unreachable() { RegistryError::Busy } else { RegistryError::Malformed };
-    code.with("cannot find out what is still needed")
+    code.with("cannot determine which data is still needed")
 }

@@ -42,8 +42,7 @@ use crate::purges::PurgeChecker;
 use crate::rights::PassCredential;
 use crate::service::GROUP;
 
-const NO_PASS: &str = "this cluster is closed, and the request has no valid pass: log in (`eggsctl login`), or ask whoever \
-                       runs the cluster";
+const NO_PASS: &str = "this cluster is closed, and the request has no valid pass: log in (`eggsctl login`), or ask the cluster's administrator";
 
 /// Timeout and error mapping for requests that consensus does not answer.
 const SHELL: ShellOptions = ShellOptions { agree_max: Duration::from_millis(900), refusal: unanswered };
@@ -252,7 +251,7 @@ impl Registry {
             Op::Join(_) | Op::AddAccessKey(_) | Op::GetAccessKey(_) | Op::ReadRegistry(_)
                 if !is_private(extensions) =>
             {
-                audit::refused(&caller, operation, "a connection in plain text");
+                audit::refused(&caller, operation, "an unencrypted connection");
                 let what = match op {
                     Op::Join(_) => "a host can join",
                     Op::ReadRegistry(_) => "a backup is read",
@@ -299,7 +298,7 @@ impl Registry {
                 access: None,
             },
             (None, None) => {
-                let what = format!("this replica of cluster {cluster} has no rows yet");
+                let what = format!("this replica of cluster {cluster} has no data yet");
                 return Err(RegistryError::Busy.with(what));
             }
         };
@@ -627,7 +626,9 @@ pub(crate) fn encode(answer: Answer) -> Bytes {
 pub(crate) fn decode(applied: Applied) -> Result<Answer, pb::Error> {
     let reply = match applied {
         Applied::Reply(reply) | Applied::Refused(reply) => reply,
-        Applied::Stale => return Err(RegistryError::Malformed.with("the session has made a later request")),
+        Applied::Stale => {
+            return Err(RegistryError::Malformed.with("the session has already sent a later request"));
+        }
     };
     let reply = pb::RegistryReply::decode(reply).map_err(|error| RegistryError::Internal.with(error))?;
     reply.result.ok_or_else(|| RegistryError::Internal.with("an empty reply"))

@@ -176,7 +176,7 @@ impl Registry {
         match self.run(Op::ListAreas(pb::ListAreas {}), WriteId::NONE, None, None).await? {
             Answer::Areas(list) => Ok(list.areas),
             Answer::Error(error) => Err(error),
-            _ => Err(RegistryError::Internal.with("no list of areas")),
+            _ => Err(RegistryError::Internal.with("the reply contains no list of areas")),
         }
     }
 }

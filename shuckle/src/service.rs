@@ -125,27 +125,29 @@ pub enum OpenError {
     Directory(#[from] DirectoryError),
     #[error(transparent)]
     Secret(#[from] SecretError),
-    #[error("{0}: every host of --peers needs a copy of the one that the first of them makes")]
+    #[error("{0}: every host in --peers needs a copy of the secret file that the first of them creates")]
     NoSecret(SecretError),
     #[error("with --peers, --secret-file FILE is needed: the same file on every host")]
     WhichSecret,
-    #[error("{0}: is the secret file a copy of the other hosts'?")]
+    #[error("{0}: is the secret file the same as on the other hosts?")]
     OtherSecret(RegistryCallError),
-    #[error("{0} replicas: there can be 1, 3 or 5")]
+    #[error("{0} replicas: the number must be 1, 3 or 5")]
     Replicas(u32),
-    #[error("the cluster was created with --replicas {founded}, not {asked}: give that, or nothing")]
+    #[error(
+        "the cluster was created with --replicas {founded}, not {asked}: use the original value, or omit the option"
+    )]
     OtherReplicas { founded: u32, asked: u32 },
     #[error(transparent)]
     Start(#[from] StartError),
     #[error("the registry in {directory} is damaged: {what}")]
     Damaged { directory: String, what: String },
     #[error(
-        "{directory} belongs to cluster {cluster} and has no replica of the registry: give --peers, where others are"
+        "{directory} belongs to cluster {cluster} and has no replica of the registry: specify the addresses of other replicas with --peers"
     )]
     Alone { directory: String, cluster: ClusterId },
     #[error("the cluster cannot be created: {0}")]
     Founding(String),
-    #[error("the system has no entropy for a cluster id: {0}")]
+    #[error("cannot get random numbers for a cluster id: {0}")]
     Entropy(String),
 }
 
@@ -275,7 +277,9 @@ impl Service {
                 if let (Some(ours), Some(theirs)) =
                     (cluster, theirs.filter(|theirs| Some(*theirs) != cluster))
                 {
-                    let what = format!("its FORMAT file is of cluster {ours}, its log of cluster {theirs}");
+                    let what = format!(
+                        "its FORMAT file belongs to cluster {ours}, but its log belongs to cluster {theirs}"
+                    );
                     return Err(damaged(what));
                 }
                 self.check_replicas(hello.replicas)
@@ -455,11 +459,10 @@ impl Service {
             return;
         }
         if self.closed {
-            tracing::warn!("the settings say `closed`, but this cluster was created open, and still is");
+            tracing::warn!("the settings say `closed`, but this cluster was created open, and is still open");
         }
         tracing::warn!(
-            "this cluster is open: everybody who reaches its ports can read, change and delete files. \
-             `eggsctl close` closes it"
+            "this cluster is open: anyone who can reach its ports can read, change and delete files. `eggsctl close` closes it"
         );
     }
 
@@ -489,7 +492,7 @@ impl Service {
             };
             if complained.is_none_or(|at| at.elapsed() >= COMPLAIN_EVERY) {
                 complained = Some(tokio::time::Instant::now());
-                tracing::warn!(%waits, "this shuckle creates the cluster once all other peers report that they have none");
+                tracing::warn!(%waits, "this shuckle will create the cluster once all other peers report that they do not belong to one");
             }
             tokio::time::sleep(GREET_INTERVAL).await;
         }

@@ -60,7 +60,7 @@ async fn refuse_limited(request: Request, next: Next) -> Response {
     if caller.is_stranger() || caller.may(Needs::READER, false) {
         return next.run(request).await;
     }
-    let error = caller.refusal(pb::Error::default(), "looking at the cluster", Needs::READER).message;
+    let error = caller.refusal(pb::Error::default(), "viewing the cluster", Needs::READER).message;
     (StatusCode::FORBIDDEN, NO_STORE, Json(json!({ "error": error, "code": "forbidden" }))).into_response()
 }
 

@@ -11,13 +11,13 @@ pub enum BackupError {
     /// The metadata could not be read.
     #[error("the metadata cannot be read: {0}")]
     Source(String),
-    #[error("the contents of some files are not copied: {0}")]
+    #[error("the contents of some files were not copied: {0}")]
     Contents(String),
     #[error("{0}")]
     Place(String),
-    #[error("another janitor is writing backups there")]
+    #[error("another janitor is writing backups to this location")]
     Overtaken,
-    #[error("its backup of {} has changes that the cluster lacks", utc_minute(*.0))]
+    #[error("its backup from {} contains changes that are missing from the cluster", utc_minute(*.0))]
     Ahead(Time),
     #[error("the cluster has lost changes that were already read")]
     Diverged,

@@ -54,7 +54,9 @@ pub(super) fn problem(report: &FsckReport) -> Option<String> {
 async fn check(copy: ClientBuilder, progress: &RestoreProgress) -> Result<FsckReport> {
     let client = copy.timeout(REQUEST_MAX).connect().await.map_err(copy_request_error)?;
     let finished = tokio::time::timeout(TRANSACTIONS_MAX, until_finished(&client)).await;
-    finished.map_err(|_| Error::damaged("its transactions do not finish"))?.map_err(copy_request_error)?;
+    finished
+        .map_err(|_| Error::damaged("its pending transactions did not finish in time"))?
+        .map_err(copy_request_error)?;
     progress.begin(RestoreStage::CheckingNames, 0);
     client.fsck(|checked| progress.set(checked.rows)).await.map_err(copy_request_error)
 }

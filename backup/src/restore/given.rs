@@ -24,7 +24,7 @@ use crate::error::{Error, Result, about, blocking};
 /// Timeout for disk operations. A failing disk may hang forever, so a disk that is unresponsive for this long
 /// is skipped.
 const DISK_TIMEOUT: Duration = Duration::from_secs(60);
-const UNRESPONSIVE: &str = "the disk does not answer";
+const UNRESPONSIVE: &str = "the disk is not responding";
 
 /// A disk or bucket that was given to a restore. A disk is locked unless the restore is read-only.
 #[derive(Debug)]

@@ -30,7 +30,7 @@ impl BackupLine {
             (0, ..) => "a cluster that was started from older metadata".to_owned(),
             (_, 0, _) => "a restored cluster".to_owned(),
             (_, from, _) => format!(
-                "a restored cluster that has the changes up to {} at most, and its own",
+                "a restored cluster that contains the earlier changes up to {} at most, plus its own changes",
                 utc_minute(Time(from))
             ),
         };
@@ -40,7 +40,7 @@ impl BackupLine {
     pub(crate) fn summary(lines: &[BackupLine]) -> String {
         let lines = lines.iter().map(BackupLine::to_string).collect::<Vec<_>>();
         format!(
-            "several lines of backups compete, and each may have changes that the others lack: {}",
+            "several diverging lines of backups were found, and each may contain changes that the others lack: {}",
             lines.join("; ")
         )
     }
@@ -50,7 +50,7 @@ impl fmt::Display for BackupLine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "line {} is from {}, in {}, by {}",
+            "line {} is from {}, stored in {}, written by {}",
             self.number,
             utc_minute(self.cut),
             self.place,

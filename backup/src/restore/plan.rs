@@ -92,14 +92,16 @@ impl fmt::Display for RestoreNote {
                 write!(f, "{place}, as of {}: {why}", utc_minute(*cut))
             }
             RestoreNote::Unusable { place, cut: None, why } => write!(f, "{place}: {why}"),
-            RestoreNote::NotGiven(path) => write!(f, "{} is a disk, too, and was not given", path.display()),
+            RestoreNote::NotGiven(path) => {
+                write!(f, "{} is also a disk, but was not specified", path.display())
+            }
             RestoreNote::TakenOver(name) => write!(
                 f,
-                "another restore has taken over {name} since this backup. If that cluster has run, its changes are lost"
+                "another restore has taken over {name} since this backup. If that restored cluster was started, its changes will be lost"
             ),
             RestoreNote::OtherSecret(path) => write!(
                 f,
-                "{} differs from the secret that was named, and is moved aside. If it is the old cluster's, leave out --secret-file",
+                "{} differs from the secret given with --secret-file, and will be renamed. If it is the old cluster's secret, omit --secret-file",
                 path.display()
             ),
         }

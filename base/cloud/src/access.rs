@@ -86,7 +86,7 @@ impl CloudAccess {
         if needs_keys && (access.id.is_none() || access.key.is_none()) {
             let mut message = format!("there are no credentials: set {} and {}", names.id, names.key);
             if !profile.name().is_empty() {
-                message += &format!(", or give keys to the profile '{}' in ~/.aws", profile.name());
+                message += &format!(", or add keys to the profile '{}' in ~/.aws", profile.name());
             }
             if provider != Provider::Google {
                 message += ", or use --cloud-identity";
@@ -95,7 +95,7 @@ impl CloudAccess {
         }
         if access.url.is_none() && profile.is_missing() {
             return Err(unusable(format!(
-                "AWS_PROFILE names the profile '{}', which ~/.aws does not have",
+                "AWS_PROFILE is set to the profile '{}', which does not exist in ~/.aws",
                 profile.name()
             )));
         }
@@ -165,10 +165,10 @@ fn url(name: &str, value: String) -> Result<String> {
 }
 
 fn read_issuers(path: &str) -> Result<Vec<reqwest::Certificate>> {
-    let refusal = |why: String| unusable(format!("{path}, which AWS_CA_BUNDLE or ca_bundle names, {why}"));
+    let refusal = |why: String| unusable(format!("{path}, specified by AWS_CA_BUNDLE or ca_bundle, {why}"));
     let pem = std::fs::read(path).map_err(|error| refusal(format!("cannot be read: {error}")))?;
     let issuers = reqwest::Certificate::from_pem_bundle(&pem).ok().filter(|issuers| !issuers.is_empty());
-    issuers.ok_or_else(|| refusal("has no certificates in PEM".to_owned()))
+    issuers.ok_or_else(|| refusal("contains no PEM certificates".to_owned()))
 }
 
 #[cfg(test)]

@@ -110,7 +110,7 @@ impl FromStr for Address {
     fn from_str(text: &str) -> Result<Address, String> {
         let found =
             SCHEMES.iter().find_map(|&(scheme, provider)| Some((provider, text.strip_prefix(scheme)?)));
-        let (provider, rest) = found.ok_or("a bucket begins with s3://, az:// or gs://")?;
+        let (provider, rest) = found.ok_or("a bucket address must begin with s3://, az:// or gs://")?;
         let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
         if bucket.contains('@') {
             return Err("credentials belong in the environment, not in the address of a bucket".to_owned());

@@ -94,20 +94,20 @@ impl From<object_store::Error> for Error {
             (Some(401 | 403), _) | (_, "AuthorizationHeaderMalformed" | "ExpiredToken" | "InvalidToken") => (
                 ErrorKind::Unusable,
                 format!(
-                    "access is denied ({said}): check the credentials, their rights, the region and the clock"
+                    "access is denied ({said}): check the credentials, their permissions, the region and the clock"
                 ),
             ),
             // S3 can fail after it has sent the status 200.
             (Some(status), _) if is_busy(status) || status == 200 || code == "RequestTimeout" => {
                 (ErrorKind::Away, format!("the server is busy or failing ({said})"))
             }
-            (Some(_), _) => (ErrorKind::Refused, format!("the server refuses the request ({said})")),
+            (Some(_), _) => (ErrorKind::Refused, format!("the server refused the request ({said})")),
             (None, _) if text.contains("redirect without LOCATION") => {
                 (ErrorKind::Unusable, "the bucket is in another region: set AWS_REGION".to_owned())
             }
             (None, _) => (
                 ErrorKind::Refused,
-                format!("the request or its answer is not valid: {}", root_cause(&error)),
+                format!("the request or its response is not valid: {}", root_cause(&error)),
             ),
         };
         let mut error = Error::new(kind, message);

@@ -47,7 +47,7 @@ fn timeout(text: &str) -> Result<Duration, String> {
         .filter(|text| text.len() <= 64 && text.split(char::is_alphabetic).map(str::trim).all(is_short));
     let timeout = short.and_then(|text| humantime::parse_duration(text).ok());
     let timeout = timeout.filter(|timeout| range.contains(timeout));
-    timeout.ok_or_else(|| "a time from 1s to 1h is expected".to_owned())
+    timeout.ok_or_else(|| "a duration from 1s to 1h is expected".to_owned())
 }
 
 impl Default for Settings {

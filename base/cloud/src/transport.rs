@@ -250,7 +250,7 @@ fn with_idle_timeout(body: reqwest::Body, idle_timeout: Duration) -> HttpRespons
 /// Builds an error for an unavailable server. `object_store` retries every request that fails with this
 /// `HttpErrorKind`.
 fn unavailable_error(why: &str) -> HttpError {
-    let error = Error::new(ErrorKind::Away, format!("no answer from the server: {why}"));
+    let error = Error::new(ErrorKind::Away, format!("no response from the server: {why}"));
     HttpError::new(HttpErrorKind::Request, error)
 }
 
@@ -278,7 +278,7 @@ fn broken(error: reqwest::Error) -> HttpError {
         other => other.to_string(),
     };
     let message = format!(
-        "the server's certificate is not trusted: {message}. SSL_CERT_FILE, or AWS_CA_BUNDLE for S3, names a file of trusted issuers"
+        "the server's certificate is not trusted: {message}. Set SSL_CERT_FILE, or AWS_CA_BUNDLE for S3, to a file of trusted CA certificates"
     );
     invalid(Error::new(ErrorKind::Unusable, message))
 }

@@ -203,7 +203,7 @@ impl Bucket {
 }
 
 fn parse<T: DeserializeOwned>(xml: &[u8]) -> Result<T> {
-    quick_xml::de::from_reader(xml).map_err(|_| Error::new(ErrorKind::Refused, "the answer is not valid"))
+    quick_xml::de::from_reader(xml).map_err(|_| Error::new(ErrorKind::Refused, "the response is not valid"))
 }
 
 fn unless_refused<T>(answer: Result<T>) -> Result<Option<T>> {

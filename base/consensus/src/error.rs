@@ -6,7 +6,7 @@
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConsensusError {
     /// This store does not lead the group. `leader` is the HOST:PORT of the leader, if it is known.
-    #[error("this host does not lead the group")]
+    #[error("this host is not the group's leader")]
     NotLeader { leader: Option<String> },
     #[error("too many requests are waiting")]
     Busy,

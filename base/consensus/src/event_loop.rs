@@ -412,7 +412,7 @@ impl EventLoop {
         let turn = self.replicas.end_turn(begun, now, &mut sending(&mut self.outbox, &mut self.unsent))?;
         self.start_jobs()?;
         if let Some(error) = self.replicas.take_snapshot_failure() {
-            tracing::warn!(host = self.name, %error, "a snapshot could not be taken or installed: it is tried again, and the log keeps growing until then");
+            tracing::warn!(host = self.name, %error, "a snapshot could not be taken or installed: it will be retried, and the log keeps growing until it succeeds");
         }
         self.catch_up(&turn.answers)?;
         let applied = early + turn.answers.len();

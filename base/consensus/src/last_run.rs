@@ -56,7 +56,7 @@ pub(crate) fn begin(directory: &Path) {
         file.write_all(text.as_bytes())
     });
     if let Err(error) = written {
-        tracing::info!(path = %path(directory).display(), %error, "cannot be written: the next start will read log and snapshots from the disk");
+        tracing::info!(path = %path(directory).display(), %error, "cannot write this file: the next start will read the log and snapshots from the disk");
     }
 }
 
@@ -65,7 +65,7 @@ pub(crate) fn begin(directory: &Path) {
 pub(crate) fn write_failed(directory: &Path) {
     match fs::remove_file(path(directory)) {
         Err(error) if error.kind() != ErrorKind::NotFound => {
-            tracing::error!(path = %path(directory).display(), %error, "cannot be removed: remove it before the next start, so that the files are verified");
+            tracing::error!(path = %path(directory).display(), %error, "cannot remove this file: remove it manually before the next start, so that the store's files are verified");
         }
         _ => {}
     }

@@ -333,7 +333,7 @@ fn encode_floor((term, index): (u64, u64)) -> Vec<u8> {
 fn decode_floor(bytes: &[u8]) -> Result<(u64, u64), StorageError> {
     let number = |at: usize| bytes.get(at..at + 8)?.try_into().ok().map(u64::from_le_bytes);
     let floor = number(0).zip(number(8)).filter(|_| bytes.len() == 16);
-    floor.ok_or_else(|| StorageError::damaged("the log's floor of a group is not 16 bytes"))
+    floor.ok_or_else(|| StorageError::damaged("a group's log start position is not 16 bytes long"))
 }
 
 fn decode_founding(bytes: &[u8]) -> Result<Vec<StoreId>, StorageError> {
@@ -362,7 +362,8 @@ impl LogStore for LogFiles {
             return Ok(None);
         }
         // The first record of every group has a hard state.
-        let hard = hard.ok_or_else(|| StorageError::damaged("the log has lost the votes of the group"))?;
+        let hard =
+            hard.ok_or_else(|| StorageError::damaged("the group's voting state is missing from the log"))?;
         Ok(Some(LogState {
             hard,
             first: first.unwrap_or(1),

@@ -106,7 +106,7 @@ impl StoreOpener {
             && error.is_of_state()
             && !is_refusal(&error.to_string())
         {
-            tracing::warn!(path = %directory.join("state").display(), %error, "state cannot be used: putting it aside and rebuilding it from snapshots and log");
+            tracing::warn!(path = %directory.join("state").display(), %error, "the state cannot be used: moving it aside and rebuilding it from snapshots and log");
             last_run::write_failed(directory);
             state_files::put_aside(space, &directory.join("state")).map_err(failed)?;
             opened = self.open_stores(false, false);
@@ -154,7 +154,7 @@ impl StoreOpener {
             tracing::info!(
                 host = name,
                 groups = replicas.starting(),
-                "checking the groups, and serving each when it is checked"
+                "checking the groups; each is served as soon as it has been checked"
             );
             return Ok((replicas, Vec::new()));
         }
@@ -190,13 +190,13 @@ pub(crate) fn finish_start(replicas: &FileReplicas, directory: &Path, name: &str
     }
     let _ = std::fs::remove_file(directory.join(SUSPECT));
     if let Err(error) = replicas.log().remove_stale() {
-        tracing::warn!(host = name, %error, "obsolete log files cannot be removed: the next start tries again");
+        tracing::warn!(host = name, %error, "obsolete log files cannot be removed: will retry at the next start");
     }
     // Remove the old state in the background, because deleting a large file takes seconds.
     let directory = directory.to_owned();
     let remove = move || match state_files::remove_former_layout(&directory) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            tracing::warn!(%error, "the state of an earlier version cannot be removed: the next start tries again");
+            tracing::warn!(%error, "the state left by an earlier version cannot be removed: will retry at the next start");
         }
         _ => {}
     };

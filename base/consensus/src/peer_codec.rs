@@ -75,7 +75,7 @@ fn decode(
             let message = eraftpb::Message::parse_from_bytes(&bytes)
                 .map_err(|_| MalformedPeerMessage("a raft message"))?;
             if (message.from, message.to) != (from.0, to.0) {
-                return Err(MalformedPeerMessage("a raft message between other stores"));
+                return Err(MalformedPeerMessage("a raft message with the wrong sender or recipient"));
             }
             PeerMessage::Raft(message)
         }

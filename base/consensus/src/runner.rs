@@ -124,7 +124,7 @@ fn run(
         }
     };
     let failed = |why: String| GroupError { group: GroupId(0), error: StorageError::new(why) };
-    let gone = || failed("the state is gone".to_owned());
+    let gone = || failed("the state database is no longer available".to_owned());
     let mut is_stopping = false;
     let mut rebuild = false;
     let mut soon_until = Instant::now();

@@ -282,8 +282,7 @@ impl SledState {
         let wake = Arc::clone(&self.common.wake);
         MAINTENANCE.run(move || {
             let done = std::panic::catch_unwind(std::panic::AssertUnwindSafe(work));
-            let done =
-                done.unwrap_or_else(|_| Err(StorageError::of_state("a worker of the state has panicked")));
+            let done = done.unwrap_or_else(|_| Err(StorageError::of_state("a state worker thread panicked")));
             let _ = reporter.send((id, done));
             wake();
         })

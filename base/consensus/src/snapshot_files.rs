@@ -194,7 +194,7 @@ impl SnapshotStore for SnapshotFiles {
         let Some((page, next)) = format::read_page(&path, &file, group, at)? else {
             return Ok((Vec::new(), None));
         };
-        let rows = format::decode_page(page).ok_or_else(|| damaged(&path, "a page has broken rows"))?;
+        let rows = format::decode_page(page).ok_or_else(|| damaged(&path, "a page contains invalid rows"))?;
         Ok((rows, Some(next)))
     }
 
@@ -266,7 +266,7 @@ impl SnapshotStore for SnapshotFiles {
         let more = bytes.len() as u64;
         let replaced = bytes_below(&self.path(group)).max(SMALL_BYTES);
         if !self.space.check().has_room(more, offset.saturating_add(more) <= replaced) {
-            return Err(StorageError::new("no room for a snapshot"));
+            return Err(StorageError::new("not enough free space for a snapshot"));
         }
         if self.receiving.as_ref().is_none_or(|(of, _)| *of != path) {
             let file = OpenOptions::new().append(true).create(offset == 0).open(&path);
@@ -402,7 +402,7 @@ fn verify_snapshot(
     }
     let mut hash = eggs_machine::hash::StateHash::default();
     let read_to = format::read_pages(path, file, group, &mut |page| {
-        let rows = format::decode_page(page).ok_or_else(|| damaged(path, "a page has broken rows"))?;
+        let rows = format::decode_page(page).ok_or_else(|| damaged(path, "a page contains invalid rows"))?;
         for (key, value) in &rows {
             hash.insert(key, value);
         }

@@ -55,7 +55,7 @@ pub(crate) fn remove_damaged_if_low_on_space(space: &StoreSpace) {
         let disk = space.check();
         if disk.is_tight() || disk.free < 2 * bytes_below(&aside) {
             let error = remove_any(&aside).err().map(tracing::field::display);
-            tracing::warn!(path = %aside.display(), error, "the disk is almost full: removing the damaged state that was put aside");
+            tracing::warn!(path = %aside.display(), error, "the disk is almost full: removing the damaged state that was moved aside");
         }
     }
 }

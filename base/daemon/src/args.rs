@@ -60,7 +60,7 @@ impl CommonArgs {
         match &self.advertise {
             Some(address) => Ok(address.clone()),
             None if bound.ip().is_unspecified() => Err(format!(
-                "listening on {bound}: --advertise HOST:PORT is needed, the address that others reach this host at"
+                "listening on {bound}: --advertise HOST:PORT is required, to set the address at which other hosts can reach this one"
             )),
             None => Ok(bound.to_string()),
         }
@@ -139,7 +139,7 @@ pub fn host_name(text: &str) -> Result<String, String> {
     if fits && !text.contains(|c: char| c.is_control() || c.is_whitespace() || c == ',') {
         return Ok(text.to_owned());
     }
-    Err(format!("a host's name has 1 to {FAILURE_DOMAIN_BYTES_MAX} bytes without spaces and commas"))
+    Err(format!("a host name must be 1 to {FAILURE_DOMAIN_BYTES_MAX} bytes long, without spaces or commas"))
 }
 
 /// Validates the path of a directory that a daemon creates if it is missing. A list of paths, or a path that
@@ -155,9 +155,9 @@ pub fn folder(path: PathBuf) -> Result<PathBuf, String> {
     let marks = [", ", "; ", ",/", ";/", " /", ":hdd,", ":hdd;", ":hdd ", ":flash,", ":flash;", ":flash "];
     let has_mark = marks.iter().any(|mark| text.to_ascii_lowercase().contains(mark));
     let advice = if has_mark || (path.is_relative() && text.contains([',', ';'])) {
-        "it looks like a list: where several are allowed, repeat the flag, or write [\"…\", \"…\"] in the file"
+        "it looks like a list: if several values are allowed, repeat the flag, or write [\"…\", \"…\"] in the config file"
     } else if text.starts_with(['~', '$']) || text.trim() != text {
-        "~, $ and spaces count as part of the name: write the whole path"
+        "~, $ and spaces are treated as part of the name: specify the full path"
     } else {
         return Ok(path);
     };

@@ -476,11 +476,11 @@ impl fmt::Display for DirectoryError {
             }
             Problem::AnotherCluster { own, wanted } => write!(
                 f,
-                "data directory {path} belongs to cluster {own}, not to {wanted}: choose another directory or another shuckle"
+                "data directory {path} belongs to cluster {own}, not to {wanted}: choose another directory or another shuckle address"
             ),
             Problem::Foreign { example } => write!(
                 f,
-                "directory {path} is not empty and not a data directory (it has '{example}'): choose an empty one"
+                "directory {path} is not empty and not a data directory (it contains '{example}'): choose an empty one"
             ),
             Problem::NotOurs => {
                 write!(
@@ -490,8 +490,7 @@ impl fmt::Display for DirectoryError {
             }
             Problem::Damaged => write!(
                 f,
-                "data directory {path}: its FORMAT file is damaged. Empty it if other hosts have replicas; \
-                 else restore the cluster with `eggsctl restore`"
+                "data directory {path}: its FORMAT file is damaged. Empty the directory if other hosts have replicas; otherwise restore the cluster with `eggsctl restore`"
             ),
             Problem::NotADirectory => write!(f, "{path} is not a directory: choose another data directory"),
             Problem::TooSmall => {

@@ -105,7 +105,7 @@ impl Gate {
         {
             // Not logged as a warning, because a store also learns the level from its data directory, and a
             // closed cluster does not need the record.
-            tracing::info!(%error, file = %file.display(), "cannot record beside the secret that no store of 0.1.0 is left");
+            tracing::info!(%error, file = %file.display(), "cannot record next to the secret file that all stores have been upgraded from 0.1.0");
         }
     }
 
@@ -115,7 +115,7 @@ impl Gate {
             tracing::warn!(
                 %error,
                 file = %file.display(),
-                "cannot record that the cluster is closed: after a restart, this is unknown until the registry answers"
+                "cannot record that the cluster is closed: after a restart, this host will not know that until the registry responds"
             );
         }
     }

@@ -54,7 +54,7 @@ pub fn init(filter: &str, format: Format) -> Result<(), String> {
 pub fn parse(filter: &str, usual: &str) -> Result<EnvFilter, String> {
     let wrong = |what: &str| {
         format!(
-            "'{what}' is not a log filter: a level (off, error, warn, info, debug, trace) or module=level, …"
+            "'{what}' is not a valid log filter: use a level (off, error, warn, info, debug, trace) or module=level, …"
         )
     };
     // If two directives name the same module, the later directive wins.

@@ -24,8 +24,7 @@ pub async fn check(bound: SocketAddr, advertised: &str, shuckles: &[String]) -> 
     if is_foreign_address(advertised) {
         tracing::warn!(
             advertised,
-            "this host does not have the address that it advertises; unless that is forwarded here, give the new one with \
-             `eggsctl host init --advertise ADDRESS`, or correct `advertise`, `shuckle` and `peers` in the settings"
+            "this host does not have the address that it advertises; unless that address is forwarded to this host, set the new one with `eggsctl host init --advertise ADDRESS`, or correct `advertise`, `shuckle` and `peers` in the settings"
         );
     }
     let here_only = is_here_only(advertised).await;
@@ -38,16 +37,16 @@ pub async fn check(bound: SocketAddr, advertised: &str, shuckles: &[String]) -> 
         Some(ip) => SocketAddr::new(ip, port).to_string(),
         None => format!("HOST:{port}"),
     };
-    let others = format!("shuckle is on another host ({shuckle}), which must reach this one");
+    let others = format!("shuckle is on another host ({shuckle}), which must be able to reach this one");
     if bound.ip().is_loopback() {
         // Another program, such as a proxy, may listen on the advertised address on the daemon's behalf.
         return if here_only || is_free(advertised).await {
-            Err(format!("only this host can reach {bound}, and {others}: give --listen {ours}"))
+            Err(format!("only this host can reach {bound}, but {others}: use --listen {ours}"))
         } else {
             Ok(())
         };
     }
-    Err(format!("only this host can reach --advertise {advertised}, and {others}: give --advertise {ours}"))
+    Err(format!("only this host can reach --advertise {advertised}, but {others}: use --advertise {ours}"))
 }
 
 /// Returns whether `HOST:PORT` has an IP address that this host does not have, for example after DHCP has
@@ -149,14 +148,14 @@ mod tests {
         for own in ["127.0.0.1:5003", "127.0.1.1:5003", "[::1]:5003"] {
             let said = checked(own, own, &["127.0.0.1:5000", OTHER]).await.unwrap_err();
             assert!(said.contains(&format!("reach {own}")) && said.contains(OTHER), "{said}");
-            assert!(said.contains("give --listen ") && said.ends_with(":5003"), "{said}");
+            assert!(said.contains("use --listen ") && said.ends_with(":5003"), "{said}");
         }
         for told in
             ["127.0.0.1:7", "localhost:7", "a.localhost:7", "[::1]:7", "[::ffff:127.0.0.1]:7", "0.0.0.0:7"]
         {
             let said = checked("0.0.0.0:5003", told, &[OTHER]).await.unwrap_err();
             assert!(
-                said.contains(&format!("--advertise {told},")) && said.contains("give --advertise "),
+                said.contains(&format!("--advertise {told},")) && said.contains("use --advertise "),
                 "{said}"
             );
             assert_eq!(checked("0.0.0.0:5003", told, &["127.0.0.1:5000"]).await, Ok(()), "{told}");

@@ -255,7 +255,7 @@ impl Registry {
                 }
                 Ok(map)
             }
-            _ => Err(unexpected_reply(&self.addresses(), "its reply is not a map")),
+            _ => Err(unexpected_reply(&self.addresses(), "its reply is not a cluster map")),
         }
     }
 }

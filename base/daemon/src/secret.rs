@@ -224,7 +224,7 @@ fn mark(path: &Path) -> io::Result<()> {
     }
     let mut letters = text.iter().zip(0..).filter(|(byte, _)| byte.is_ascii_alphabetic());
     let (Some((first, at)), Some(_)) = (letters.next(), letters.next()) else {
-        return Err(io::Error::other("its digits have too few letters"));
+        return Err(io::Error::other("the secret contains fewer than two of the hexadecimal digits a-f"));
     };
     let mut file = OpenOptions::new().read(true).write(true).open(path)?;
     let mut present = Vec::new();
@@ -295,7 +295,7 @@ impl fmt::Display for SecretError {
             SecretFileProblem::Missing => {
                 write!(
                     f,
-                    "secret file {path} does not exist: copy it from the host that runs shuckle, or is it elsewhere on this host?"
+                    "secret file {path} does not exist: check the path, or copy the file from the host that runs shuckle"
                 )
             }
             SecretFileProblem::Malformed => {
@@ -303,7 +303,7 @@ impl fmt::Display for SecretError {
             }
             SecretFileProblem::Directory => write!(f, "secret file {path} is a directory"),
             SecretFileProblem::Exposed(mode) => {
-                write!(f, "secret file {path} is open to other users (mode {mode:03o}): chmod 600 it")
+                write!(f, "secret file {path} is accessible to other users (mode {mode:03o}): chmod 600 it")
             }
             SecretFileProblem::Io(what, error) => write!(f, "cannot {what} secret file {path}: {error}"),
         }

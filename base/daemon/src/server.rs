@@ -250,10 +250,7 @@ fn serve_routes(listener: TcpListener, routes: Routes, stop: CancellationToken) 
         drop((listener, inside));
         let drained = async { while connections.join_next().await.is_some() {} };
         if tokio::time::timeout(DRAIN_MAX, drained).await.is_err() {
-            tracing::warn!(
-                connections = connections.len(),
-                "requests did not finish in time, cutting them off"
-            );
+            tracing::warn!(connections = connections.len(), "requests did not finish in time, aborting them");
             connections.shutdown().await;
         }
     })

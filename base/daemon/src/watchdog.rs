@@ -73,7 +73,10 @@ pub fn feed() {
             match stuck_threads().first() {
                 None => systemd::alive(),
                 Some(thread) => {
-                    tracing::warn!(thread, "a thread makes no progress, so the watchdog is not fed");
+                    tracing::warn!(
+                        thread,
+                        "a thread is making no progress, so the systemd watchdog is not being notified"
+                    );
                 }
             }
             tokio::time::sleep(period / CHECKS_PER_PERIOD).await;

@@ -82,13 +82,19 @@ impl fmt::Display for Doubt {
                 write!(f, "the cluster's time is {} ahead of the clocks, and is stalled", period(seconds))
             }
             Doubt::NewerBackup(newer) => {
-                write!(f, "a backup of {} has changes that this cluster lacks", utc_minute(Time(newer.cut)))
+                write!(
+                    f,
+                    "a backup from {} contains changes that are missing from this cluster",
+                    utc_minute(Time(newer.cut))
+                )
             }
-            Doubt::Copy => f.write_str("this cluster runs from a copy of its data directories"),
+            Doubt::Copy => f.write_str("this cluster is running from a copy of its data directories"),
             Doubt::Restored(cut) => {
-                write!(f, "the cluster was restored from its backup of {}", utc_minute(cut))
+                write!(f, "the cluster was restored from its backup taken at {}", utc_minute(cut))
             }
-            Doubt::Gap(seconds) => write!(f, "by its clocks, the cluster was off for {}", period(seconds)),
+            Doubt::Gap(seconds) => {
+                write!(f, "according to its clocks, the cluster was down for {}", period(seconds))
+            }
             Doubt::Unknown => f.write_str("the registry has a new leader"),
             Doubt::Paused => f.write_str("garbage collection is paused"),
         }
@@ -104,8 +110,9 @@ pub fn clock_jump_text(seconds: i64) -> String {
 /// locks are affected, so this is not a doubt.
 pub fn late_locks(map: &pb::ClusterMapReply) -> Option<String> {
     let minutes = map.calendar.as_ref()?.unconfirmed_ns.div_ceil(60_000_000_000);
-    (minutes > 0)
-        .then(|| format!("locks end {} late, because the clocks may be that far ahead", period(60 * minutes)))
+    (minutes > 0).then(|| {
+        format!("locks expire {} late, because the clocks may be that far ahead", period(60 * minutes))
+    })
 }
 
 /// Returns all of a cluster's doubts, most serious first. A pause is listed only if there is no other doubt.

@@ -209,7 +209,7 @@ fn is_head_of_data(head: &[u8], length: usize) -> bool {
 }
 
 fn cut_off() -> Status {
-    Status::internal("a message is cut off")
+    Status::internal("a message is truncated")
 }
 
 #[cfg(test)]

@@ -29,7 +29,7 @@ pub(crate) async fn check(stream: &TcpStream, secret_owner: Option<u32>) -> io::
     let is_here = is_local(stream) || is_of_this_host(other);
     let trusted = [Some(rustix::process::geteuid().as_raw()), Some(ROOT), secret_owner];
     let refused = |who: &str| {
-        let why = format!("the program there does not encrypt, and {who} runs it");
+        let why = format!("the program at that address does not use encryption, and is run by {who}");
         Err(io::Error::new(io::ErrorKind::PermissionDenied, why))
     };
     for look in 0..CHECKS_MAX {

@@ -47,7 +47,7 @@ pub type Socket = Either<TcpStream, Box<TlsStream<Buffered>>>;
 
 /// The certificate of a host is not signed for this cluster.
 #[derive(Debug, thiserror::Error)]
-#[error("the host there has another cluster secret")]
+#[error("the remote host has a different cluster secret")]
 pub(crate) struct OtherSecret;
 
 /// The information that a process has about its cluster before it connects: the key that signs the
@@ -255,7 +255,9 @@ impl Trust {
             SharedTrustState { is_upgraded: true, .. } if !self.is_for_blocks => "was upgraded",
             _ => return Ok(()),
         };
-        let why = format!("the program there does not encrypt, and the cluster {cluster}");
+        let why = format!(
+            "the program at that address does not use encryption, which is required because the cluster {cluster}"
+        );
         Err(io::Error::new(io::ErrorKind::PermissionDenied, why))
     }
 }
@@ -437,7 +439,7 @@ mod tests {
         // A different secret must not cause a fallback to plain text.
         let (refused, opened) = exchange(&Trust::of_secret(&OTHER), address).await;
         let error = refused.unwrap_err();
-        assert!(error.to_string().contains("another cluster secret"));
+        assert!(error.to_string().contains("a different cluster secret"));
         assert_eq!(opened, 1);
         // Wrap the error in the way that a request reports a failure to connect.
         let status = Status::from_error(Box::new(ConnectError(error.into())));

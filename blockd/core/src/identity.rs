@@ -79,7 +79,7 @@ pub enum IdentityError {
     #[error("format version {found} is newer than this program's ({OWNED_FORMAT})")]
     Newer { found: u32 },
     #[error(
-        "format version {found} is not read any more (this program's is {DISK_FORMAT}): empty the disk, or use the program that wrote it"
+        "format version {found} is no longer supported (this program uses {DISK_FORMAT}): empty the disk, or use the program that wrote it"
     )]
     Older { found: u32 },
     #[error("the identity file is damaged: {0}")]
@@ -148,7 +148,7 @@ impl Identity {
         if bytes.get(..8) != Some(&MAGIC[..]) {
             return Err(damaged("it does not begin with EGGSDISK"));
         }
-        let version = u32_at(bytes, 8).ok_or(damaged("it is cut off"))?;
+        let version = u32_at(bytes, 8).ok_or(damaged("it is truncated"))?;
         if version > OWNED_FORMAT {
             return Err(IdentityError::Newer { found: version });
         }
@@ -158,7 +158,7 @@ impl Identity {
         if version < DISK_FORMAT {
             return Err(IdentityError::Older { found: version });
         }
-        let length = u32_at(bytes, 12).ok_or(damaged("it is cut off"))?;
+        let length = u32_at(bytes, 12).ok_or(damaged("it is truncated"))?;
         // Ignore the zeros that remain if the takeover of a full disk was interrupted after extending the
         // file for the owner.
         let bytes = bytes.strip_suffix(&[0; OWNER]).unwrap_or(bytes);
@@ -175,9 +175,9 @@ impl Identity {
         let (body, owner) = body.split_at(body.len() - owner_bytes(version));
         let identity = Identity {
             cluster: ClusterId::from_bytes(&body[16..32]).ok_or(damaged("its cluster id is null"))?,
-            service: BlockServiceId(u64_at(body, 32).ok_or(damaged("it is cut off"))?),
-            key: body[40..72].try_into().map_err(|_| damaged("it is cut off"))?,
-            formatted_at: Time(u64_at(body, 72).ok_or(damaged("it is cut off"))?),
+            service: BlockServiceId(u64_at(body, 32).ok_or(damaged("it is truncated"))?),
+            key: body[40..72].try_into().map_err(|_| damaged("it is truncated"))?,
+            formatted_at: Time(u64_at(body, 72).ok_or(damaged("it is truncated"))?),
             storage_class: body[80],
             failure_domain: std::str::from_utf8(&body[FIXED..])
                 .map_err(|_| damaged("its failure domain is not UTF-8"))?
@@ -196,7 +196,7 @@ impl Identity {
             return Err("the block service id is 0");
         }
         if self.storage_class <= CLASS_INLINE {
-            return Err("the storage class is not a kind of disk");
+            return Err("the storage class is not valid for a disk");
         }
         failure_domain(&self.failure_domain)
     }

@@ -17,7 +17,7 @@ pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Why a bucket cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Unusable {
-    #[error("its object {IDENTITY} is missing: it was emptied, or is another bucket")]
+    #[error("its object {IDENTITY} is missing: the bucket was emptied, or is a different bucket")]
     NoIdentity,
     #[error("it belongs to another cluster, or to a newer version")]
     Unknown,
@@ -25,7 +25,7 @@ pub(crate) enum Unusable {
     KeyMissing,
     #[error("it is encrypted with a different key than {KEY}")]
     WrongKey,
-    #[error("it is encrypted, and its object {IDENTITY} was replaced by one that says otherwise")]
+    #[error("it is encrypted, but its object {IDENTITY} was replaced by one that marks it as unencrypted")]
     MadePlain,
     #[error("{0}")]
     Failed(String),
@@ -71,7 +71,7 @@ pub(super) async fn create(
     let has_blocks = !objects.list(BLOCKS, None).await?.objects.is_empty();
     if has_blocks || !backups::list(&objects, None).await?.names.is_empty() {
         let what = if has_blocks { "objects in blocks/" } else { "backups" };
-        return Err(Unusable::Failed(format!("it has {what}, but no object {IDENTITY}")));
+        return Err(Unusable::Failed(format!("it contains {what}, but no object {IDENTITY}")));
     }
     let new = coding::new_identity(cluster, &objects.address().to_string(), key);
     match objects.put_new(IDENTITY, vec![new.encode().into()], &Metadata::new()).await {

@@ -11,7 +11,7 @@ use data_encoding::HEXLOWER_PERMISSIVE;
 
 pub(crate) const KEY: &str = "EGGS_BUCKET_KEY";
 const KEY_FILE: &str = "EGGS_BUCKET_KEY_FILE";
-const GENERATE_HINT: &str = "`openssl rand -hex 32` makes a good one";
+const GENERATE_HINT: &str = "generate one with `openssl rand -hex 32`";
 const FILE_BYTES_MAX: u64 = 4096;
 /// Minimum numbers of distinct hex digits and distinct bytes in a key. A random key falls below them with a
 /// probability of less than 1 in 10^11.
@@ -43,7 +43,7 @@ impl BucketKey {
             (Some(text), None) => (KEY.to_owned(), text.into_encoded_bytes()),
             // Do not quote the file name either, since it may be a key that was put in the wrong variable.
             (None, Some(path)) => {
-                let source = format!("the file that {KEY_FILE} names");
+                let source = format!("the file specified by {KEY_FILE}");
                 let text =
                     read(Path::new(&path)).map_err(|error| format!("cannot read {source}: {error}"))?;
                 (source, text)

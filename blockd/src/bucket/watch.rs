@@ -191,7 +191,7 @@ impl BucketBlockService {
                 found.owner = expected.ours;
                 identity::write(&self.objects, &found).await?;
                 let bucket = self.objects.address();
-                tracing::info!(%bucket, "bucket is taken over from the cluster before the restore");
+                tracing::info!(%bucket, "bucket was taken over from the pre-restore cluster");
                 for path in owner::outdated(&self.objects, found.owner.restores).await? {
                     self.objects.within(PROBE_TIMEOUT).delete(path).await?;
                 }
@@ -216,7 +216,7 @@ impl BucketBlockService {
         if known == found {
             Ok(())
         } else {
-            Err(Unusable::Failed(format!("the encryption in its object {IDENTITY} was changed")))
+            Err(Unusable::Failed(format!("the encryption settings in its object {IDENTITY} were changed")))
         }
     }
 

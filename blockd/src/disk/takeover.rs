@@ -32,7 +32,7 @@ impl Disk {
         let why = taken.as_ref().err().map(ToString::to_string);
         let before = std::mem::replace(&mut self.state.lock().not_taken_over, why.clone());
         match taken {
-            Ok(true) => tracing::info!(%path, "disk is taken over from the cluster before the restore"),
+            Ok(true) => tracing::info!(%path, "disk was taken over from the pre-restore cluster"),
             Err(_) if before != why => tracing::error!(%path, why, "disk cannot be taken over"),
             _ => {}
         }

@@ -108,9 +108,11 @@ impl Disk {
         }
         match self.state.lock().missed {
             Some(id) => format!(
-                "{problem}, and disk {id} was here: is it mounted? `eggsctl doctor` says what to do if it does not come back"
+                "{problem}, but disk {id} was previously at this path: is it mounted? If it does not come back, run `eggsctl doctor` for advice"
             ),
-            None => format!("{problem}; the cluster is asked whether a disk was here"),
+            None => {
+                format!("{problem}; checking with the cluster whether a disk was previously at this path")
+            }
         }
     }
 

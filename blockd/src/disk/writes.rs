@@ -34,7 +34,7 @@ impl Disk {
     fn mark(&self, error: &str) {
         let mut state = self.state.lock();
         if state.writes.error().is_none() {
-            tracing::error!(path = %self.path().display(), error, "a write has failed: the disk gets no new blocks for now");
+            tracing::error!(path = %self.path().display(), error, "a write failed: no new blocks will be written to the disk for now");
         }
         state.writes.write_failed(error, STOPWATCH.now());
     }
@@ -50,7 +50,7 @@ impl Disk {
             self.count_and_mark("its file system rejects writes after an error");
         } else if is_due && store.passes_probe() {
             self.state.lock().writes.probe_succeeded(STOPWATCH.now());
-            tracing::info!(path = %self.path().display(), "a trial write has succeeded: the disk gets new blocks again");
+            tracing::info!(path = %self.path().display(), "a test write succeeded: the disk accepts new blocks again");
         } else if is_due {
             self.state.lock().writes.probe_failed(STOPWATCH.now());
         }

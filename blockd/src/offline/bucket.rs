@@ -89,7 +89,7 @@ impl OfflineBucket {
         let opened = self.identity.lock().clone();
         let next = BucketIdentity { owner: next_owner(found.owner, new)?, ..opened };
         if (found.service, found.fingerprint) != (next.service, next.fingerprint) {
-            return Err(OfflineError::Failed("its object 'identity' was replaced meanwhile".to_owned()));
+            return Err(OfflineError::Failed("its object 'identity' was replaced concurrently".to_owned()));
         }
         if found != next {
             identity::write(&self.objects, &next).await?;

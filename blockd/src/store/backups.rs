@@ -183,7 +183,7 @@ impl Store {
             self.list_backups()
         });
         if let Err(error) = opened {
-            tracing::warn!(path = %self.path.display(), %error, "the backups of the disk cannot be used");
+            tracing::warn!(path = %self.path.display(), %error, "the backups on this disk cannot be used");
         }
     }
 

@@ -66,7 +66,7 @@ impl JournalFile {
     /// # Errors
     /// I/O errors of the disk.
     pub fn sync(&self, store: &Store) -> Result<(), StoreError> {
-        self.group.sync(&self.file, &store.counters).map_err(io_error("make the journal durable"))
+        self.group.sync(&self.file, &store.counters).map_err(io_error("sync the journal"))
     }
 }
 

@@ -76,7 +76,7 @@ impl Store {
         if !self.read_only
             && let Err(error) = self.write_durably(&self.root, COUNTER, &counter::encode(0))
         {
-            tracing::warn!(path = %self.path.display(), %error, "the disk's counter was not reset");
+            tracing::warn!(path = %self.path.display(), %error, "cannot reset the disk's counter after losing blocks");
         }
     }
 

@@ -284,7 +284,7 @@ impl Store {
         };
         let stat = rfs::fstat(&root).map_err(check_error("its directory cannot be read"))?;
         if (stat.st_dev, stat.st_ino) != self.place {
-            return lost("another directory is in its place");
+            return lost("its directory was replaced by a different one");
         }
         match format::read_identity(&root) {
             Ok(bytes) if bytes == self.identity_bytes => {}
@@ -296,7 +296,7 @@ impl Store {
         match (found, rfs::fstat(&self.segments)) {
             (Ok(found), Ok(open)) if (found.st_dev, found.st_ino) == (open.st_dev, open.st_ino) => {}
             (Err(error), _) | (_, Err(error)) if is_shortage(error) => return Err(CheckError::Blind(error)),
-            _ => return lost("the directory of its segments is gone"),
+            _ => return lost("its segment directory is missing"),
         }
         if self.read_only && !self.options.is_borrowed && !self.mounted_read_only() {
             return lost("it is no longer read-only: it will be reopened");
@@ -477,7 +477,7 @@ impl Store {
         let header = record.encode(self.seal_key(), place.segment, offset);
         self.books.lock().marked.insert(place.segment);
         if let Err(error) = segment.file.write_all(&header, offset) {
-            tracing::warn!(path = %self.path.display(), %block, %error, "a header was not overwritten");
+            tracing::warn!(path = %self.path.display(), %block, %error, "cannot mark a block's header as erased");
         }
     }
 

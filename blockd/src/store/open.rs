@@ -408,7 +408,7 @@ impl Store {
                 segments.push("…".to_owned());
             }
             tracing::warn!(path = %self.path.display(), segments = segments.join(", "), blocks,
-                "segments are shorter than what was written to them, and blocks are cut off");
+                "segments are shorter than the data written to them, so blocks are truncated");
         }
         Ok(blocks)
     }

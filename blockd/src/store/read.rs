@@ -246,7 +246,7 @@ impl StoredBlock<'_> {
 
     fn read_error(&self, error: std::io::Error) -> StoreError {
         match error.kind() {
-            std::io::ErrorKind::UnexpectedEof => self.corrupt("it is cut off"),
+            std::io::ErrorKind::UnexpectedEof => self.corrupt("it is truncated"),
             _ => io_error("read a block")(error),
         }
     }

@@ -121,7 +121,7 @@ impl Segment {
             && !self.group.has_failed()
             && let Err(error) = store.seal(self, end)
         {
-            tracing::warn!(path = %store.path().display(), %error, "a segment was not sealed");
+            tracing::warn!(path = %store.path().display(), %error, "a segment could not be sealed");
         }
     }
 }

@@ -271,7 +271,7 @@ async fn a_wrong_secret_is_refused_before_anything_is_formatted() {
     let (shuckle, address) = FakeShuckle::start(CLUSTER, Default::default()).await;
     *shuckle.expected.lock().unwrap() = vec![1; 32];
     let (code, stderr_text) = refused(command(folder.path(), &address, &["0"])).await;
-    let words = format!("the cluster secret in {} is not this cluster's", file.display());
+    let words = format!("the cluster secret in {} does not belong to this cluster", file.display());
     assert_eq!((code, stderr_text.contains(&words)), (Some(1), true), "{stderr_text}");
     assert!(!folder.path().join("0").exists());
 }

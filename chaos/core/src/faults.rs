@@ -185,7 +185,7 @@ impl FromStr for Fault {
         let Some(&(errno, is_plausible)) =
             PLAUSIBLE.iter().find(|(name, _)| name.eq_ignore_ascii_case(errno))
         else {
-            return Err(format!("the errors are {}", Fault::errnos().collect::<Vec<_>>().join(", ")));
+            return Err(format!("the valid errors are {}", Fault::errnos().collect::<Vec<_>>().join(", ")));
         };
         let mut ops = parse_ops(op)?;
         ops.retain(|&op| is_plausible(op));
@@ -194,7 +194,7 @@ impl FromStr for Fault {
         }
         ops.retain(|op| after.is_none() || op.is_change());
         if ops.is_empty() {
-            return Err(format!("{op} changes nothing, so it cannot fail after its effect"));
+            return Err(format!("{op} changes nothing, so it cannot fail after taking effect"));
         }
         let glob = glob.parse()?;
         let when = parse_when(when)?;
@@ -212,7 +212,7 @@ fn parse_ops(text: &str) -> Result<Vec<Op>, String> {
     let ops: Vec<Op> = all().filter(is_selected).collect();
     if ops.is_empty() {
         return Err(format!(
-            "the operations are {}, change and *",
+            "the valid operations are {}, change and *",
             all().map(Op::name).collect::<Vec<_>>().join(", ")
         ));
     }
@@ -225,7 +225,10 @@ fn parse_when(text: &str) -> Result<FaultTrigger, String> {
         Err(_) if text == "always" => Some(FaultTrigger::Chance(1.0)),
         Err(_) => parse_chance(text).ok().map(FaultTrigger::Chance),
     };
-    when.ok_or_else(|| "WHEN is a chance (0.1, 10%, always), or which call fails, counted from 1".to_owned())
+    when.ok_or_else(|| {
+        "WHEN must be a probability (0.1, 10%, always), or the number of the call that fails, counted from 1"
+            .to_owned()
+    })
 }
 
 impl fmt::Display for Fault {
@@ -288,9 +291,9 @@ mod tests {
         for (text, reason) in [
             ("", "OP:GLOB"),
             ("read:*:EIO", "OP:GLOB"),
-            ("reed:*:EIO:1", "the operations are"),
-            ("release:*:EIO:1", "the operations are"),
-            ("read:*:ENOSYS:1", "the errors are"),
+            ("reed:*:EIO:1", "the valid operations are"),
+            ("release:*:EIO:1", "the valid operations are"),
+            ("read:*:ENOSYS:1", "the valid errors are"),
             ("read:*:ENOSPC:1", "read never fails with ENOSPC"),
             ("read:*:EIO:1:after", "changes nothing"),
             ("read:[a:EIO:1", "unclosed"),

@@ -183,7 +183,9 @@ pub fn parse_time(text: &str) -> Result<Duration, String> {
         _ => None,
     };
     let time = unit_ms.zip(number.parse::<f64>().ok()).and_then(|(unit, number)| from_ms(number * unit));
-    time.ok_or_else(|| "a time from 0 to 24h is expected, as in 800 (milliseconds), 800ms or 1.5s".to_owned())
+    time.ok_or_else(|| {
+        "a duration from 0 to 24h is expected, as in 800 (milliseconds), 800ms or 1.5s".to_owned()
+    })
 }
 
 fn from_ms(ms: f64) -> Option<Duration> {
@@ -199,7 +201,7 @@ pub fn parse_chance(text: &str) -> Result<f64, String> {
     let (number, whole) = text.strip_suffix('%').map_or((text, 1.0), |percent| (percent, 100.0));
     let chance = number.parse::<f64>().ok().map(|number| number / whole);
     let chance = chance.filter(|chance| (0.0..=1.0).contains(chance));
-    chance.ok_or_else(|| "a chance from 0 to 1 is expected, as in 0.05 or 5%".to_owned())
+    chance.ok_or_else(|| "a probability from 0 to 1 is expected, as in 0.05 or 5%".to_owned())
 }
 
 /// Serializes durations as milliseconds in JSON.
@@ -215,7 +217,7 @@ pub(crate) mod milliseconds {
 
     pub fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<Duration, D::Error> {
         from_ms(f64::deserialize(input)?)
-            .ok_or_else(|| D::Error::custom("a time must be between 0 and 24 hours"))
+            .ok_or_else(|| D::Error::custom("a duration must be between 0 and 24 hours"))
     }
 }
 

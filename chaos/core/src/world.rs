@@ -199,7 +199,7 @@ impl World {
         }
         if early > 0 {
             self.remark(format!(
-                "the memory for overwritten bytes is full: the oldest changes ({early}) are visible early"
+                "the buffer for overwritten data is full: the oldest changes ({early}) become visible early"
             ));
         }
     }

@@ -124,7 +124,7 @@ impl Filesystem {
     /// Returns the deferred error of an earlier write, if there is one, and clears it.
     pub(super) fn earlier_error(&mut self, handle: u64) -> Result<()> {
         let Some(errno) = self.handle(handle)?.error.take() else { return Ok(()) };
-        self.world.remark(format!("{}, which is the error of an earlier write", errno_name(errno)));
+        self.world.remark(format!("{}, a deferred error from an earlier write", errno_name(errno)));
         Err(errno)
     }
 

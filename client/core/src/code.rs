@@ -19,7 +19,7 @@ const PIECE: usize = 16 << 10;
 pub enum CodeError {
     #[error("({0}, {1}) blocks cannot be encoded")]
     Parameters(usize, usize),
-    #[error("cells of different lengths, too few of them, or invalid indexes")]
+    #[error("the cells differ in length, are too few, or have invalid indexes")]
     Cells,
 }
 

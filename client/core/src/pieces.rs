@@ -47,7 +47,7 @@ pub enum PieceError {
     #[error("the copied bytes do not match the CRC of their pieces")]
     Copied,
     /// The file was restriped. This is not corruption: call [`Catalog::forget`] and retry.
-    #[error("inode {0} has lost its pieces")]
+    #[error("inode {0} was restriped and no longer consists of pieces")]
     Restriped(InodeId),
 }
 

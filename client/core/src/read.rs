@@ -237,7 +237,10 @@ impl ReadSpan {
         let Some((layout, pending)) = self.take(fetch) else { return };
         let expected = pending.stripes.len() * layout.cell_size();
         if pieces.iter().map(Bytes::len).sum::<usize>() != expected {
-            return self.fail(pending, FetchFailure::Unreachable("a wrong number of bytes".to_owned()));
+            return self.fail(
+                pending,
+                FetchFailure::Unreachable("the reply has the wrong number of bytes".to_owned()),
+            );
         }
         let span = self.span.clone();
         let Body::Blocks { blocks, .. } = &span.body else { return };

@@ -19,7 +19,7 @@ pub enum SpanError {
     Layout { offset: u64, error: LayoutError },
     #[error("span at {offset}: {found} blocks or cell CRCs where {expected} are needed")]
     Count { offset: u64, found: usize, expected: usize },
-    #[error("span at {found} where one at {expected} is needed")]
+    #[error("found a span at offset {found}, but expected one at {expected}")]
     Order { expected: u64, found: u64 },
     #[error("spans end at {reached} in a file of {size} bytes")]
     End { reached: u64, size: u64 },

@@ -328,7 +328,7 @@ impl WriteSpan {
     pub fn not_moved(&mut self) {
         if self.is_fitted && !self.is_mirrored && !self.is_leaving_slow {
             self.over = true;
-            return self.steps.push_back(WriteStep::Failed("a host does not answer".to_owned()));
+            return self.steps.push_back(WriteStep::Failed("a host does not respond".to_owned()));
         }
         self.stays = !self.is_leaving_slow;
         self.replacing.clear();

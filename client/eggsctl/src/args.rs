@@ -107,7 +107,7 @@ pub fn count(text: &str) -> Result<u64, String> {
 
 pub fn replicas(text: &str) -> Result<u32, String> {
     let replicas = text.parse().ok().filter(|replicas| eggs_proto::limits::REPLICAS.contains(replicas));
-    replicas.ok_or_else(|| "a group has 1, 3 or 5 replicas".to_owned())
+    replicas.ok_or_else(|| "a group must have 1, 3 or 5 replicas".to_owned())
 }
 
 #[cfg(test)]

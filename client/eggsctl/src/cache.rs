@@ -60,7 +60,7 @@ impl CacheArgs {
     pub fn settings(&self) -> CacheSettings {
         if let Some(size @ 1..USEFUL_BYTES_MIN) = self.cache_size {
             eprintln!(
-                "eggsctl: a cache of {size} bytes keeps almost nothing; give cache-size a unit, as in 500M or 500G"
+                "eggsctl: a cache of {size} bytes holds almost nothing; add a unit to cache-size, as in 500M or 500G"
             );
         }
         let mut settings = CacheSettings::default();

@@ -25,10 +25,7 @@ use crate::global::Global;
     arg_required_else_help = true,
     propagate_version = true,
     max_term_width = 100,
-    after_help = "Exit codes: 0 done; 1 refused, or something was found; 2 wrong usage; 3 no cluster answered in time.\n\
-                  Names are any bytes: a terminal gets them escaped, pipes get them raw. In JSON, names that are not\n\
-                  UTF-8 have their bytes in `name_hex` beside `name`; inodes are hexadecimal strings; times are\n\
-                  nanoseconds since 1970 (`…_ns`) and RFC 3339."
+    after_help = "Exit codes: 0 success; 1 refused, or something was found; 2 usage error; 3 no cluster responded in time.\nNames can contain any bytes: they are escaped on a terminal, and raw in a pipe. In JSON, names that are not\nUTF-8 have their bytes in `name_hex` next to `name`; inodes are hexadecimal strings; times are\nnanoseconds since 1970 (`…_ns`) and RFC 3339."
 )]
 pub struct EggsctlCli {
     #[command(flatten)]

@@ -262,7 +262,7 @@ impl CommandContext {
     pub fn explain_refusal(&self) {
         if let Some(path) = self.no_secret.get().filter(|_| was_denied()) {
             self.out.remark(format_args!(
-                "this changes the cluster and needs its secret: name its file with --secret-file (not found, not readable, or of another cluster: {})",
+                "this command changes the cluster and requires its secret: specify the file with --secret-file (not found, not readable, or for another cluster: {})",
                 path.display()
             ));
         }
@@ -273,7 +273,7 @@ impl CommandContext {
         if let Some(client) = self.client.get()
             && tokio::time::timeout(patience, client.close()).await.is_err()
         {
-            tracing::debug!("background work of the client was left undone");
+            tracing::debug!("the client's background work did not finish");
         }
     }
 

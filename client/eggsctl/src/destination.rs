@@ -33,7 +33,7 @@ pub async fn into_directory(
     exactly: bool,
 ) -> Outcome<bool> {
     if exactly && sources > 1 {
-        return Err(CommandFailure::Usage("--no-target-directory takes one source".to_owned()));
+        return Err(CommandFailure::Usage("--no-target-directory accepts only one source".to_owned()));
     }
     let directory = !exactly && is_directory(client, destination).await?;
     if sources > 1 && !directory {

@@ -206,18 +206,18 @@ impl<S> From<Failed<S>> for CommandFailure {
 fn advice(hint: &Hint) -> Option<&'static str> {
     Some(match hint {
         Hint::RemoveRecursively => "-r removes directories",
-        Hint::VerifyRecursively => "-r verifies what is in it",
-        Hint::ListSnapshots => "`eggsctl snapshot ls` lists them",
+        Hint::VerifyRecursively => "-r verifies its contents",
+        Hint::ListSnapshots => "`eggsctl snapshot ls` lists the snapshots",
         Hint::PurgeOnly => {
             "choose --only name (the deleted entries) or --only below (what was deleted in the directory)"
         }
         Hint::CopyMoved => "--copy puts a copy here",
-        Hint::UndeleteRecursively => "-r copies what was in it",
+        Hint::UndeleteRecursively => "-r also copies its former contents",
         Hint::UndeleteAt => "-r with --at TIME restores what was deleted in this directory since then",
         Hint::UndeleteParent => {
-            "undelete it first, or name a time at which everything was there (--at) and a new path (--to)"
+            "undelete it first, or specify a time at which the whole path existed (--at) and a new path (--to)"
         }
-        Hint::LookEarlier => "if it was deleted, --at with a time before that finds it",
+        Hint::LookEarlier => "if it was deleted, use --at with a time before the deletion",
         Hint::CopyRecursively => "-r copies directories",
         Hint::CopySocketItself => "-r copies the socket itself",
         Hint::CopyWithinCluster => "`eggsctl cp` copies within the cluster",
@@ -225,9 +225,9 @@ fn advice(hint: &Hint) -> Option<&'static str> {
         Hint::NameClusterPath => "write a path in the cluster as eggs:/path",
         Hint::DoNotDelete { or_skip_mounts: false } => "--delete would remove it",
         Hint::DoNotDelete { .. } => {
-            "--delete would remove it; `eggsctl sync --one-file-system` leaves mounts out"
+            "--delete would remove it; `eggsctl sync --one-file-system` skips mount points"
         }
-        Hint::SkipMounts => "`eggsctl sync --one-file-system` leaves mounts out",
+        Hint::SkipMounts => "`eggsctl sync --one-file-system` skips mount points",
         Hint::RemoveInstead => "`eggsctl rm -r` removes a whole directory",
         Hint::WatchAfresh => {
             "read the whole tree with --at TIME, and watch with --from TIME and a new cursor file"

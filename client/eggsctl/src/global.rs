@@ -17,7 +17,7 @@ pub const DEFAULT_DATA: &str = "$XDG_DATA_HOME/eggsfs, else ~/.local/share/eggsf
 
 /// Options of every command.
 #[derive(Debug, Clone, Args)]
-#[command(next_help_heading = "Options of every command")]
+#[command(next_help_heading = "Options for all commands")]
 pub struct Global {
     /// Address of shuckle, the registry of the cluster. Separate several addresses by commas; one reachable
     /// address is enough [default: those of the login, else 127.0.0.1:5000]
@@ -92,7 +92,7 @@ pub fn shuckle_address(text: &str) -> Result<String, String> {
 /// Options of commands that change the cluster itself.
 #[derive(Debug, Clone, Args)]
 pub struct SecretArgs {
-    #[arg(long, env = "EGGS_SECRET_FILE", value_name = "FILE", help = format!("The file with the cluster's secret. If `eggsctl up` runs the cluster on this host, it is found [default: secret in the data directory of `eggsctl up`, which is EGGS_DATA, else {}]", DEFAULT_DATA))]
+    #[arg(long, env = "EGGS_SECRET_FILE", value_name = "FILE", help = format!("The file with the cluster's secret. If `eggsctl up` runs the cluster on this host, it is found automatically [default: secret in the data directory of `eggsctl up`, which is EGGS_DATA, else {}]", DEFAULT_DATA))]
     pub secret_file: Option<PathBuf>,
 }
 

@@ -70,7 +70,7 @@ impl InMount {
 
     pub fn advice(&self) -> String {
         if self.is_history {
-            return "only mounts have that view of history: name the usual path, and use --at or `eggsctl undelete`".to_owned();
+            return "that view of history exists only in mounts: specify the normal path, and use --at or `eggsctl undelete`".to_owned();
         }
         format!(
             "that is in the mount {}, and its path in the cluster is {}",

@@ -54,10 +54,10 @@ pub async fn run(context: &CommandContext, path: &ClusterPath, guard: Guard, wor
         _ => !was_held,
     };
     let Some(code) = code.filter(|_| !is_lost) else {
-        return Err(CommandFailure::refused(path, "lost while the command ran"));
+        return Err(CommandFailure::refused(path, "the lock was lost while the command ran"));
     };
     if !matches!(released, Ok(Ok(()))) {
-        context.out.remark(format_args!("{path}: could not be released, and will expire"));
+        context.out.remark(format_args!("{path}: the lock could not be released, and will expire"));
     }
     if code == 0 { Ok(()) } else { Err(CommandFailure::Ended(code)) }
 }

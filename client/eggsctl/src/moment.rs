@@ -42,7 +42,8 @@ pub fn typed_lock(text: &str) -> Result<Duration, String> {
 /// Rejects a lock that is too long to be set without `--yes`.
 pub fn check_unconfirmed_lock(lasts: Option<Duration>) -> Outcome {
     if lasts > Some(LOCK_UNASKED_MAX) {
-        let words = "no login can shorten a lock or free its space: add --yes to lock for more than a year";
+        let words =
+            "no user can shorten a lock or free the locked data: add --yes to lock for more than a year";
         return Err(CommandFailure::Usage(words.to_owned()));
     }
     Ok(())

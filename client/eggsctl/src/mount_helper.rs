@@ -31,8 +31,8 @@ const RENAMED: &[(&str, &str)] =
     &[("ro", "read-only"), ("noexec", "no-exec"), ("allow_suid", "suid"), ("allow_dev", "dev")];
 /// Mount options that are rejected because the mount cannot honor them, each with the reason.
 const REFUSED: &[(&str, &str)] = &[
-    ("foreground", "mount(8) would wait until the mount ends"),
-    ("mand", "there are no mandatory locks"),
+    ("foreground", "mount(8) would block until the filesystem is unmounted"),
+    ("mand", "mandatory locks are not available"),
     ("strictatime", "reading a file never changes its access time"),
     ("sync", "writes are durable only after close or fsync"),
 ];

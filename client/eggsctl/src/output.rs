@@ -320,10 +320,10 @@ pub fn stored_remark(usage: &Usage) -> Option<String> {
         "recent changes; their age is not known".to_owned()
     } else {
         let seconds = times::now().since(usage.current_to).as_secs() + 1;
-        format!("changes of the last {}", eggs_proto::text::duration(seconds))
+        format!("changes from the last {}", eggs_proto::text::duration(seconds))
     };
     usage.is_stored.then(|| {
-        format!("a shard is slow or much has changed, so these are stored totals, which may lack {lacks}")
+        format!("a shard is slow or there are many recent changes, so these are previously stored totals, which may not include {lacks}")
     })
 }
 

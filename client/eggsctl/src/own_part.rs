@@ -39,7 +39,7 @@ impl OwnPart {
 
     pub fn text(&self) -> String {
         if self.directories.is_empty() {
-            return "no directory is granted to you; an admin does that with `eggsctl grant`".to_owned();
+            return "you have not been granted access to any directory; an admin can grant it with `eggsctl grant`".to_owned();
         }
         let cell = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
         let rows = self.directories.iter().map(|own| {

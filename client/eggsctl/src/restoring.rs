@@ -34,7 +34,7 @@ fn words(RestoreCounts { stage, done, total }: RestoreCounts, elapsed: Duration)
     let bytes = format!("{} of {}", size(done), size(total));
     let (what, amount) = match stage {
         RestoreStage::Searching => ("looking for backups", seconds),
-        RestoreStage::Holding => ("waiting until the janitor holds the backups", seconds),
+        RestoreStage::Holding => ("waiting for the janitor to place a hold on the backups", seconds),
         RestoreStage::Reading => ("reading the backup", bytes),
         RestoreStage::Replaying => ("replaying the backup", bytes),
         RestoreStage::Starting => ("starting a copy of the metadata", seconds),

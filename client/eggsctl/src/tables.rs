@@ -24,9 +24,7 @@ impl From<Error> for CommandFailure {
             Error::Client(error) => return error.into(),
             Error::BucketNotServed(bucket) => {
                 let steps = format!(
-                    "the cluster does not serve this bucket. Put its credentials and a new EGGS_BUCKET_KEY (`openssl rand -hex 32`) into \
-                     the environment, and run `eggsctl down` and `eggsctl up -d --disk {bucket}:CLOUD`. On installed hosts, put them into \
-                     /etc/eggsfs/cloud.env, and give eggs-blockd that --disk (docs/use/cloud.md)"
+                    "the cluster does not serve this bucket. Put its credentials and a new EGGS_BUCKET_KEY (`openssl rand -hex 32`) into the environment, and run `eggsctl down` and `eggsctl up -d --disk {bucket}:CLOUD`. On installed hosts, put them into /etc/eggsfs/cloud.env, and pass that --disk option to eggs-blockd (docs/use/cloud.md)"
                 );
                 return CommandFailure::refused(bucket, steps);
             }
@@ -52,7 +50,7 @@ pub fn wait<'a>(context: &CommandContext, client: &'a Client) -> Wait<'a> {
 pub fn name_missing(disks: &[eggs_setup::Disk]) {
     for disk in disks.iter().filter(|disk| disk.is_missing()) {
         crate::output::complain(&format!(
-            "note: {disk} is a new directory, on the file system of the one above it"
+            "note: {disk} is a new directory, on the same file system as its parent"
         ));
     }
 }
@@ -96,7 +94,7 @@ pub fn collection_line(collection: &Collection) -> String {
         line.push_str(&format!(", {} kept only by snapshots", size(collection.pinned_bytes)));
     }
     if collection.paused {
-        line.push_str("; paused: `eggsctl gc run` continues it");
+        line.push_str("; paused: `eggsctl gc run` resumes it");
     }
     line
 }
@@ -286,6 +284,6 @@ mod tests {
         map.collection_paused = true;
         let line = collection_line(&Collection::of(&map));
         let figures = "5.0 MiB freed, 1.0 MiB due in 20 names, 2.0 MiB kept only by snapshots";
-        assert_eq!(line, format!("{figures}; paused: `eggsctl gc run` continues it"));
+        assert_eq!(line, format!("{figures}; paused: `eggsctl gc run` resumes it"));
     }
 }

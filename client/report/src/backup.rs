@@ -39,7 +39,7 @@ impl BackupBucket {
         let found = buckets().find(|info| info.path == address);
         let info = found.ok_or_else(|| Error::BucketNotServed(address.to_owned()))?;
         if info.flags & flags::STALE != 0 || info.last_seen == 0 || !info.problem.is_empty() {
-            let why = if info.problem.is_empty() { "no host has reported on it" } else { &info.problem };
+            let why = if info.problem.is_empty() { "no host has reported its status" } else { &info.problem };
             return Err(Error::BucketDown { bucket: address.to_owned(), why: why.to_owned() });
         }
         let others = buckets().filter(|other| other.id != info.id && flags::writable(other.flags));
@@ -89,7 +89,9 @@ fn progress(map: &pb::ClusterMapReply, asked_at: Time) -> BackupWaitState {
         return BackupWaitState::Failing("no janitor is running".to_owned());
     }
     let Some(backups) = BackupSummary::of(map).filter(|backups| backups.is_reported) else {
-        return BackupWaitState::Failing("the janitor has not begun, or is of an earlier version".to_owned());
+        return BackupWaitState::Failing(
+            "the janitor has not started on backups yet, or runs an earlier version".to_owned(),
+        );
     };
     // A janitor that has just started may not have chosen all disks yet.
     let usable = map.block_services.iter().filter(|disk| takes_backups(disk)).count();
@@ -97,7 +99,7 @@ fn progress(map: &pb::ClusterMapReply, asked_at: Time) -> BackupWaitState {
         return BackupWaitState::Failing("the janitor has not chosen all disks for backups".to_owned());
     }
     if backups.places.is_empty() {
-        return BackupWaitState::Failing("no disk can take a backup".to_owned());
+        return BackupWaitState::Failing("no disk can store a backup".to_owned());
     }
     let lacks = |place: &&BackupLocationStatus| {
         place.cut < asked_at || place.is_bucket && place.complete_at < asked_at

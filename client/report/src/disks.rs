@@ -78,8 +78,9 @@ impl Wait<'_> {
             let Some((info, state)) = left else { return Break(()) };
             let mut words = format!("{}: {}", info.path, state.words());
             if let Some(lost) = lost(map) {
-                words
-                    .push_str(&format!("; {lost}: bring the disks back, or delete and purge the lost files"));
+                words.push_str(&format!(
+                    "; {lost}: bring the disks back online, or delete and purge the lost files"
+                ));
             }
             Continue(words)
         };

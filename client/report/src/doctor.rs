@@ -204,6 +204,6 @@ async fn policies(client: &Client) -> Result<Policies, String> {
     match tokio::time::timeout(REPLY_TIMEOUT, client.policies("/")).await {
         Ok(Ok(policies)) => Ok(policies.effective),
         Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err(format!("no answer within {} s", REPLY_TIMEOUT.as_secs())),
+        Err(_) => Err(format!("no response within {} s", REPLY_TIMEOUT.as_secs())),
     }
 }

@@ -39,14 +39,15 @@ pub async fn end(client: &Client, consent: Consent) -> Result<Vec<String>> {
     }
     let (of_clocks, mut others): (Vec<_>, Vec<_>) =
         doubt::all(&map).into_iter().partition(|doubt| doubt.is_about_clocks());
-    let late_locks = doubt::late_locks(&map).map(|_| "the clocks are right, so locks end on time".to_owned());
+    let late_locks =
+        doubt::late_locks(&map).map(|_| "the clocks are correct, so locks expire on time".to_owned());
     if consent.trusts_clock && (!of_clocks.is_empty() || late_locks.is_some()) {
         follow_clocks(client).await?;
         return Ok(of_clocks.iter().map(Doubt::to_string).chain(late_locks).collect());
     }
     // A `Doubt::Gap` ends by itself, so it needs no consent.
     if let Some(&doubt) = of_clocks.iter().find(|doubt| !matches!(doubt, Doubt::Gap(_))) {
-        return Err(needs_consent(doubt, "If the hosts' clocks are right now"));
+        return Err(needs_consent(doubt, "If the hosts' clocks are now correct"));
     }
     if let Some(newer) =
         map.backup_settings.as_ref().and_then(eggs_proto::pb::BackupSettings::unexpected_newer)

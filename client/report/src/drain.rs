@@ -115,9 +115,9 @@ impl BeforeRemoval {
             }
             _ => format!("eggsctl disk drain --wait --host {host}"),
         };
-        problems.extend(
-            bucket.map(|bucket| format!("no other host serves {}: add it to one, or drain it", bucket.path)),
-        );
+        problems.extend(bucket.map(|bucket| {
+            format!("no other host serves {}: add the bucket to another host, or drain it", bucket.path)
+        }));
         (!problems.is_empty()).then(|| BeforeRemoval { what: problems.join("; "), command })
     }
 }

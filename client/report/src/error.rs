@@ -15,42 +15,42 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 pub enum Error {
     #[error(transparent)]
     Client(#[from] ClientError),
-    #[error("not done after {:.0} s: {left}; the cluster continues", after.as_secs_f64())]
+    #[error("not finished after {:.0} s: {left}; the operation continues in the background", after.as_secs_f64())]
     TimedOut { after: Duration, left: String },
     #[error("not all shards have reported how their files are spread")]
     SpreadUnknown,
     #[error("{0}: it has no replicas yet: too few hosts have registered")]
     NoGroup(GroupId),
-    #[error("{host}: no such host; there are {}", known.iter().cloned().collect::<Vec<_>>().join(", "))]
+    #[error("{host}: no such host; the known hosts are {}", known.iter().cloned().collect::<Vec<_>>().join(", "))]
     NoHost { host: String, known: BTreeSet<String> },
-    #[error("{host}: no {} store is on that host: it cannot hold {group}", kind_name(kind_of(*group).unwrap_or_default()))]
+    #[error("{host}: this host has no {} store, so it cannot hold {group}", kind_name(kind_of(*group).unwrap_or_default()))]
     NoStore { host: String, group: GroupId },
     #[error("{group}: it has no replica on {host}: it is on {hosts}")]
     NoReplica { group: GroupId, host: String, hosts: String },
-    #[error("{group}: {host} has a replica of it already")]
+    #[error("{group}: {host} already has a replica of it")]
     HasReplica { group: GroupId, host: String },
-    #[error("{0}: its only replica cannot be removed: move it")]
+    #[error("{0}: its only replica cannot be removed: move it instead")]
     OnlyReplica(GroupId),
     /// The cluster or another caller has changed the requested replicas or leader of a group.
     #[error("{0}")]
     Overruled(String),
     #[error("{0}: no such disk")]
     NoDisk(String),
-    #[error("{0}: no disk is on a host of this name")]
+    #[error("{0}: no disks found on a host with this name")]
     NoDiskOnHost(String),
-    #[error("{0}: several disks have this directory: give the id, or HOST:/DIRECTORY")]
+    #[error("{0}: several disks use this directory: specify the disk id, or HOST:/DIRECTORY")]
     AmbiguousDisk(String),
     /// The disk is still readable, so it should be drained instead of removed.
     #[error("{0}: it is still readable")]
     DiskReadable(String),
     #[error(
-        "{0} disks would be removed at the same time: files with less parity would be lost if one of them can come back"
+        "{0} disks would be removed at the same time: files with too little parity would be lost, even if one of the disks could be brought back online"
     )]
     SeveralDisks(usize),
     #[error("{0}: the cluster does not serve this bucket")]
     BucketNotServed(String),
     #[error("{bucket}: it is down: {why}")]
     BucketDown { bucket: String, why: String },
-    #[error("no backup was made: {0}")]
+    #[error("no backup was created: {0}")]
     BackupFailed(String),
 }

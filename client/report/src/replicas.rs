@@ -203,7 +203,7 @@ fn overruled_message(view: &View<'_>, goal: &Goal, more: usize) -> String {
     };
     let more = if more == 0 { String::new() } else { format!(" (and {more} more)") };
     format!(
-        "{}{more}: the cluster or another command has changed the goal since: it will be {now}",
+        "{}{more}: the cluster or another command has since changed the target placement: it will be {now}",
         goal.group
     )
 }
@@ -256,7 +256,9 @@ mod tests {
         assert_eq!(store_on(&view, "a", GroupId(0)).unwrap(), StoreId(11), "the live one");
         assert_eq!(store_on(&view, "a", GroupId::SHUCKLE).unwrap(), StoreId(31));
         let line = |outcome: Result<StoreId>| outcome.unwrap_err().to_string();
-        assert!(line(store_on(&view, "x", GroupId(0))).contains("no such host; there are a, b, c, d"));
+        assert!(
+            line(store_on(&view, "x", GroupId(0))).contains("no such host; the known hosts are a, b, c, d")
+        );
         assert!(line(store_on(&view, "d", GroupId(0))).contains("cannot hold shard 0"));
     }
 
@@ -314,7 +316,7 @@ mod tests {
         assert_eq!(stages.last(), Some(GoalState::Overruled));
         assert_eq!(
             overruled_message(&View::new(&map), &two, 2),
-            "shard 0 (and 2 more): the cluster or another command has changed the goal since: it will be on a, b, c, led by b"
+            "shard 0 (and 2 more): the cluster or another command has since changed the target placement: it will be on a, b, c, led by b"
         );
         let led = goal(&[11, 12, 13], Some(StoreId(12)));
         assert_eq!(led.next_state(begin, &View::new(&map)), GoalState::Reached);

@@ -105,8 +105,7 @@ pub fn cost_of_losses(map: &ClusterMapReply, losses: Option<u32>) -> Option<Stri
 pub fn later_cost_of_losses(map: &ClusterMapReply, losses: u32) -> Option<String> {
     (losses > LossesEffect::of(map, Some(losses)).after.parity).then(|| {
         format!(
-            "There are too few drives to survive {}. Files get further parity when drives are added or put back into use, \
-             which may take all the space of those drives.",
+            "There are too few drives to survive {}. Files get additional parity when drives are added or put back into use, which may use all the space on those drives.",
             count(losses.into(), "loss", "losses")
         )
     })
@@ -129,7 +128,9 @@ fn lost_protection(
         .map(|hardware| if of_all_files { hardware.goal(pool) } else { hardware.protection(pool, 0) });
     let parity = new.parity.max(fitting.parity_min);
     let outcome = match (parity < old.parity, old.survives_domain && !new.survives_domain) {
-        (true, true) if parity > 0 => format!("{}, and maybe not that of a failure domain", survival(parity)),
+        (true, true) if parity > 0 => {
+            format!("{}, and may not survive the loss of a failure domain", survival(parity))
+        }
         (true, _) => survival(parity),
         (false, true) if has_shared_domain(after, pool) => {
             "may not survive the loss of a failure domain".to_owned()

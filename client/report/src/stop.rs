@@ -36,7 +36,7 @@ impl Wait<'_> {
             Some(Obstacle::Counting) if map.spans.as_ref().is_some_and(|spans| spans.shards_unknown == 0) => {
                 Continue(String::new())
             }
-            Some(obstacle) => Continue(format!("{host} must not stop yet: {obstacle}")),
+            Some(obstacle) => Continue(format!("{host} cannot be stopped safely yet: {obstacle}")),
         };
         self.until(judge).await
     }

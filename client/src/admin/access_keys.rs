@@ -130,7 +130,7 @@ impl Client {
             self.remove_access_key(&key.id).await?;
             return Err(ClientError::refused(
                 Refusal::Other,
-                "a key can have a umask once all hosts are upgraded",
+                "an access key cannot have a umask until all hosts have been upgraded",
                 user,
             ));
         }

@@ -111,9 +111,7 @@ impl Client {
             let page = self.shared.ask_shard(shard, pb::ListEden { after_file, limit: EDEN_PAGE }).await?;
             let forward = page.files.last().is_some_and(|last| last.file > after_file);
             if page.more && !forward {
-                return Err(ClientError::protocol(
-                    "a page of unfinished files does not follow the one before",
-                ));
+                return Err(ClientError::protocol("a page of unfinished files is out of order"));
             }
             files.extend(page.files);
             if !page.more {

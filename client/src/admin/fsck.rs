@@ -154,7 +154,7 @@ impl Client {
                 (report.directories_reached, report.entries) = (counted.directories_reached, counted.entries);
             }
             if left_out > 0 {
-                let message = format!("{left_out} more look wrong, and were not checked again");
+                let message = format!("{left_out} more possible problems were found, but were not rechecked");
                 report.add("too many".to_owned(), "/".to_owned(), message);
             }
             let mut paths = BTreeMap::new();
@@ -346,18 +346,24 @@ impl Client {
         match suspicion {
             Suspicion::Orphan(id) => {
                 let owner = self.owner_of(*id).await.ok().flatten().unwrap_or(InodeId::NULL);
-                let message = format!("directory {id} is owned by {owner}, but no name leads to it");
+                let message =
+                    format!("directory {id} is owned by {owner}, but no directory entry points to it");
                 ("orphan", format!("shard {}", id.shard()), message)
             }
             Suspicion::Loop(id, _) => {
                 let owner = self.owner_of(*id).await.ok().flatten().unwrap_or(InodeId::NULL);
-                let message =
-                    format!("directory {id} is below {owner}, and that leads back to it, not to the root");
+                let message = format!(
+                    "directory {id} is below {owner}, whose parents form a cycle and never reach the root"
+                );
                 ("loop", format!("shard {}", id.shard()), message)
             }
             Suspicion::TwoNames(id, one, other) => {
                 let one = self.path_to(one, paths).await;
-                ("two names", self.path_to(other, paths).await, format!("directory {id} is {one} as well"))
+                (
+                    "two names",
+                    self.path_to(other, paths).await,
+                    format!("directory {id} also appears as {one}"),
+                )
             }
             Suspicion::WrongOwner(id, edge) => {
                 let owner = self.owner_of(*id).await.ok().flatten();
@@ -377,7 +383,7 @@ impl Client {
                     format!("'{}' in {}", lock.name.escape_ascii(), InodeId(lock.directory))
                 };
                 let by = TransactionId(lock.transaction);
-                let message = format!("{what} is locked by transaction {by}, which has ended");
+                let message = format!("{what} is locked by transaction {by}, which is no longer running");
                 ("stuck lock", format!("shard {shard}"), message)
             }
         }

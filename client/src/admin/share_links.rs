@@ -100,7 +100,9 @@ impl Client {
     pub async fn share(&self, path: impl AsRef<[u8]>, options: ShareOptions) -> Result<NewShareLink> {
         let ShareOptions { lifetime, at, has_password } = options;
         if lifetime < Duration::from_secs(1) || lifetime > SHARE_LINK_LIFETIME_MAX {
-            return Err(ClientError::Invalid("a link lasts from one second to 366 days".to_owned()));
+            return Err(ClientError::Invalid(
+                "a link's lifetime must be between one second and 366 days".to_owned(),
+            ));
         }
         let view = self.at(at);
         let path = view.real_path(path).await?;
@@ -167,7 +169,7 @@ impl Client {
 
     /// Revokes a link immediately. Downloads in progress stop within ten seconds.
     pub async fn revoke_share_link(&self, id: &str) -> Result<()> {
-        let invalid = |_| ClientError::Invalid("the id of a link has 16 hexadecimal digits".to_owned());
+        let invalid = |_| ClientError::Invalid("a link id must be 16 hexadecimal digits".to_owned());
         let id = u64::from_str_radix(id, 16).map_err(invalid)?;
         self.shared.ask_registry(pb::RemoveShareLink { id, ..Default::default() }).await.map(drop)
     }

@@ -111,7 +111,7 @@ impl Login {
         let mode = file.metadata().map_err(on_file)?.mode();
         if mode & 0o077 != 0 {
             let mode = mode & 0o777;
-            let why = format!("{what} is open to other users (mode {mode:03o}): chmod 600 it");
+            let why = format!("{what} is accessible to other users (mode {mode:03o}): run chmod 600 on it");
             return Err(ClientError::Invalid(why));
         }
         let mut text = String::new();
@@ -272,7 +272,7 @@ mod tests {
         for mode in [0o640, 0o604, 0o660] {
             fs::set_permissions(&path, PermissionsExt::from_mode(mode)).unwrap();
             let error = Login::load(&path).unwrap_err().to_string();
-            assert!(error.contains("open to other users") && error.contains("chmod 600"), "{error}");
+            assert!(error.contains("accessible to other users") && error.contains("chmod 600"), "{error}");
         }
         fs::write(&path, "nonsense").unwrap();
         fs::set_permissions(&path, PermissionsExt::from_mode(0o600)).unwrap();

@@ -127,7 +127,7 @@ impl ClientShared {
 }
 
 async fn await_return(shared: Weak<ClientShared>, shard: ShardId, question: Question, op: shard_request::Op) {
-    tracing::warn!(%shard, "a shard does not answer; its earlier answers are used");
+    tracing::warn!(%shard, "a shard is not responding; using its cached replies");
     while let Some(shared) = shared.upgrade() {
         let Some(offline) = shared.offline.get() else { return };
         let read = offline.answers.lock().asked(&question);
@@ -140,7 +140,7 @@ async fn await_return(shared: Weak<ClientShared>, shard: ShardId, question: Ques
                 reply.unwrap_or_else(shard_reply::Result::Error),
             ),
         }
-        tracing::info!(%shard, "the shard answers again");
+        tracing::info!(%shard, "the shard is responding again");
         offline.offline_shards.lock().remove(&shard);
         return;
     }

@@ -134,7 +134,7 @@ impl ClientShared {
                 self.reuse_single_port_connection(&map, peer);
                 Ok(map)
             }
-            _ => Err(ClientError::protocol("the registry did not answer with a map")),
+            _ => Err(ClientError::protocol("the registry did not reply with a cluster map")),
         }
     }
 }
@@ -183,11 +183,13 @@ pub(crate) fn find(
         let hello =
             match anonymous.registry(registry_request::Op::Hello(pb::Hello {}), options.timeout).await? {
                 registry_reply::Result::Hello(hello) => hello,
-                _ => return Err(ClientError::protocol("the registry did not name its cluster")),
+                _ => return Err(ClientError::protocol("the registry did not identify its cluster")),
             };
         if hello.version != PROTOCOL_VERSION {
-            let versions =
-                format!("the registry speaks version {}, this client {PROTOCOL_VERSION}", hello.version);
+            let versions = format!(
+                "the registry uses protocol version {}, but this client uses {PROTOCOL_VERSION}",
+                hello.version
+            );
             return Err(ClientError::protocol(versions));
         }
         let cluster = ClusterId::from_bytes(&hello.cluster_id)
@@ -219,7 +221,7 @@ fn newer_feature(op: &registry_request::Op) -> Option<&'static str> {
         Op::SetRole(_) => "changing a role",
         Op::RenewUser(_) => "renewing a login",
         Op::RaiseReplicas(_) => "raising the number of replicas",
-        Op::SetLosses(_) => "choosing the number of losses",
+        Op::SetLosses(_) => "setting the number of tolerated losses",
         Op::ScrubDisks(_) => "scrubbing a single disk",
         Op::ChangeBackups(_) => "managing backups",
         Op::Whoami(_) => "looking up your identity",

@@ -116,7 +116,7 @@ requests! {
     Invite(Invite) => Authority(Authority), "the cluster's authority";
     RenewUser(RenewUser) => Authority(Authority), "the cluster's authority";
     RaiseReplicas(RaiseReplicas) => Registered(Registered), "the number of replicas";
-    SetLosses(SetLosses) => Registered(Registered), "the number of losses";
+    SetLosses(SetLosses) => Registered(Registered), "the number of tolerated losses";
     ChangeBackups(ChangeBackups) => BackupSettings(BackupSettings), "backups";
     Join(Join) => Join(JoinReply), "the cluster secret";
     Close(Close) => Registered(Registered), "close";

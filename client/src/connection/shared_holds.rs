@@ -246,6 +246,6 @@ async fn perform(shared: Arc<ClientShared>, job: Job) -> (Job, Option<WithGrant>
         Err(error) if error.is_unreachable() => return (job, None),
         Err(error) => pb::Error { message: error.to_string(), ..ShardError::Internal.bare() },
     };
-    tracing::debug!(shard = %job.shard, op = job.op.name(), why = refusal.message, "a request for shared holds is refused");
+    tracing::debug!(shard = %job.shard, op = job.op.name(), why = refusal.message, "a request for shared holds was refused");
     (job, Some((shard_reply::Result::Error(refusal), None)))
 }

@@ -56,13 +56,13 @@ pub(crate) fn read<M: PasteableToken>(text: &str) -> Result<M> {
         M::decode_slice(message).ok().filter(|_| is_whole)
     });
     message.ok_or_else(|| {
-        ClientError::Invalid(format!("this is {name}, but cut off or mistyped: copy all of it again"))
+        ClientError::Invalid(format!("this is {name}, but it is truncated or mistyped: copy all of it again"))
     })
 }
 
 /// Converts a token's field to an array of 32 bytes.
 pub(crate) fn array<M: PasteableToken>(bytes: &[u8]) -> Result<[u8; 32]> {
-    let wrong = |_| ClientError::Invalid(format!("this is {} of another version", M::NAME));
+    let wrong = |_| ClientError::Invalid(format!("this is {} from a different EggsFS version", M::NAME));
     <[u8; 32]>::try_from(bytes).map_err(wrong)
 }
 

@@ -326,7 +326,7 @@ impl ClientShared {
 }
 
 pub(crate) fn no_answer_message(patience: Duration) -> String {
-    format!("no answer for {:.1} s", patience.as_secs_f64())
+    format!("no reply for {:.1} s", patience.as_secs_f64())
 }
 
 async fn collect(

@@ -58,7 +58,7 @@ impl Directory {
             if let Some(directory) = [self, to].into_iter().find(|directory| !directory.allows_hard_links()) {
                 return Err(ClientError::refused(
                     Refusal::Other,
-                    "hard links need the policy share",
+                    "hard links require the `share` policy",
                     &directory.text,
                 ));
             }

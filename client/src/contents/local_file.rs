@@ -146,9 +146,9 @@ fn write_parts(mut file: &File, parts: &[&[u8]]) -> std::io::Result<()> {
 }
 
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T> {
-    tokio::task::spawn_blocking(work).await.map_err(|error| {
-        ClientError::local("work on another thread", std::io::Error::other(error.to_string()))
-    })
+    tokio::task::spawn_blocking(work)
+        .await
+        .map_err(|error| ClientError::local("background task", std::io::Error::other(error.to_string())))
 }
 
 #[cfg(test)]

@@ -66,7 +66,7 @@ impl ClientShared {
                 Err(_) => self.probe([service].into_iter()),
             }
         }
-        Err("its host does not answer".to_owned())
+        Err("its host is not responding".to_owned())
     }
 }
 

@@ -123,7 +123,7 @@ impl Client {
                         return Ok(spans);
                     }
                     Some(end) if end > offset => offset = end,
-                    _ => return Err(ClientError::protocol("a page of spans does not follow the one before")),
+                    _ => return Err(ClientError::protocol("a page of spans is out of order")),
                 }
                 spans.extend(page);
             }
@@ -426,7 +426,7 @@ impl ReaderState {
         let file = self.metadata.inode;
         self.resolver.reading.client.shared.tasks.spawn(async move {
             if let Err(error) = client.hold_files(&[file]).await {
-                tracing::debug!(%file, %error, "cannot keep the file alive, so it may be collected while it is read");
+                tracing::debug!(%file, %error, "cannot place a hold on the file, so it may be garbage-collected while it is being read");
             }
         });
     }

@@ -87,7 +87,7 @@ impl ClientShared {
         let deadline = Deadline::new(REQUEST_TIMEOUT);
         let writes = writes.into_iter().map(|(shard, ops)| self.shard_write_once(shard, ops, deadline));
         if let Some(error) = join_all(writes.collect::<Vec<_>>()).await.into_iter().find_map(Result::err) {
-            tracing::debug!(%error, "reserved places not released; they will expire");
+            tracing::debug!(%error, "reserved block locations not released; they will expire");
         }
     }
 }

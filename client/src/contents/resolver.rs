@@ -214,7 +214,8 @@ impl Resolver {
         let is_lender = bytes.file != self.reading.file;
         let reading = SpanReader { file: bytes.file, is_lender, ..self.reading.clone() };
         let read = reading.read_through_cache(&bytes.span, bytes.range.clone()).await;
-        let moving = || reading.corrupt(format!("the blocks at {} keep moving", bytes.span.offset));
+        let moving =
+            || reading.corrupt(format!("the blocks at offset {} keep being relocated", bytes.span.offset));
         read.map_err(AttemptError::Failed)?.ok_or_else(|| AttemptError::Stale(moving()))
     }
 

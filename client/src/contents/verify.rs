@@ -168,7 +168,7 @@ impl Client {
             loans.borrowers.iter().map(|&borrower| InodeId(borrower).to_string()).collect::<Vec<_>>();
         names.extend(loans.more.then(|| "and more".to_owned()));
         if !names.is_empty() {
-            verified.lose("lost", format!("other files share its bytes: inode {}", names.join(", ")));
+            verified.lose("lost", format!("other files share its data: inode {}", names.join(", ")));
         }
     }
 
@@ -182,7 +182,12 @@ impl Client {
         verified.spans += 1;
         match &span.body {
             Body::Zeros if span.crc != Crc::of_zeros(span.size.into()).value => {
-                verified.note(Some(span), None, "crc", "its CRC does not match zeros".to_owned());
+                verified.note(
+                    Some(span),
+                    None,
+                    "crc",
+                    "its CRC does not match its all-zero contents".to_owned(),
+                );
             }
             Body::Inline(bytes) if crc32fast::hash(bytes) != span.crc => {
                 verified.lost = true;
@@ -379,7 +384,7 @@ impl Verified {
                 self.note(Some(span), Some((block, &blocks[block])), "crc", words);
             }
             Wrong::Parity { stripe, block } => {
-                let words = format!("stripe {stripe}: it is not the parity (or copy) of the data");
+                let words = format!("stripe {stripe}: the parity (or mirror copy) does not match the data");
                 self.note(Some(span), Some((block, &blocks[block])), "parity", words);
             }
             Wrong::Lost { stripe } => {

@@ -227,7 +227,7 @@ impl Client {
                 let missing = walked.rest.len();
                 if missing > MKDIR_NAMES_MAX {
                     let why = format!(
-                        "{missing} directories are missing, at most {MKDIR_NAMES_MAX} can be created at once"
+                        "{missing} directories are missing, but at most {MKDIR_NAMES_MAX} can be created in one operation"
                     );
                     return Err(ClientError::refused(Refusal::TooDeep, why, what));
                 }
@@ -339,8 +339,7 @@ impl Client {
             let timeout = UPGRADE_TIMEOUT.min(self.shared.options.timeout);
             self.wait_for(timeout, are_known).await?.ok_or_else(|| {
                 let reason = format_args!(
-                    "a host of an earlier version would {would}; this works once all hosts are upgraded \
-                     and running"
+                    "a host running an older version would {would}; this works once all hosts are upgraded and running"
                 );
                 ClientError::refused(Refusal::Other, reason, what)
             })
@@ -505,7 +504,7 @@ impl Client {
         let Directory { inode, text, .. } = self.directory(path).await?;
         if self.cluster_map().await?.level < eggs_proto::limits::LEVEL_TIERS {
             return Err(ClientError::Invalid(
-                "buckets must wait until all hosts have the new version".to_owned(),
+                "buckets cannot be used until all hosts have been upgraded".to_owned(),
             ));
         }
         let op =
@@ -516,7 +515,7 @@ impl Client {
     pub(crate) async fn set_sharing_inode(&self, directory: InodeId, share: Option<bool>) -> Result<()> {
         // Check first, because a leader of 0.2.0 would only report an invalid request.
         if self.cluster_map().await?.level < eggs_proto::limits::LEVEL_LOANS {
-            let why = "the policy share must wait until all hosts have the new version";
+            let why = "the `share` policy cannot be used until all hosts have been upgraded";
             return Err(ClientError::Invalid(why.to_owned()));
         }
         self.change(directory, write_op::Op::SetSharing(pb::SetSharing { directory: directory.0, share }))

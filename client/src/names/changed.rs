@@ -89,7 +89,7 @@ impl ChangedNamesCollector {
                 return Ok(true);
             }
             if changed.cursor <= wanted.cursor {
-                return Err(ClientError::protocol("a page of changed names does not follow the one before"));
+                return Err(ClientError::protocol("a page of changed names is out of order"));
             }
             wanted.cursor = changed.cursor;
         }

@@ -243,7 +243,7 @@ impl Directory {
         let _claim = self.admit(&name, 0).await?;
         let file = self.put_small(name, Bytes::new(), options);
         if !self.client.shared.map().has_level_past {
-            self.client.wait_for_upgrade("make an empty file instead", &what).await?;
+            self.client.wait_for_upgrade("create an empty file instead", &what).await?;
         }
         let more = self.client.more(more, false).with_name;
         let op = pb::PutSmall { special_file: special as u32, device: device.0, more, ..file };

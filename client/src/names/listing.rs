@@ -273,8 +273,8 @@ impl Listing {
         }
         let first = String::from_utf8_lossy(&first);
         let names = match count {
-            1 => format!("the version that '{first}' had then is"),
-            _ => format!("the versions that {count} names had then, such as '{first}', are"),
+            1 => format!("the version of '{first}' from that time is"),
+            _ => format!("the versions of {count} entries from that time, such as '{first}', are"),
         };
         let reason = format!("the listing is not complete: {names} {NOT_KEPT}");
         Err(ClientError::refused(Refusal::Other, reason, &self.what))
@@ -421,7 +421,7 @@ impl Listing {
                 self.ended = !reply.more;
             }
             None if !reply.more => self.ended = true,
-            _ => return Err(ClientError::protocol("a page of a listing does not follow the one before")),
+            _ => return Err(ClientError::protocol("a page of a listing is out of order")),
         }
         Ok(())
     }

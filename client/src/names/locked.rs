@@ -94,7 +94,7 @@ impl Client {
             self.shared.crossdir_read(pb::ResolveMove { transaction }).await?.outcome()
         {
             if !deadline.sleep(backoff.pause(entropy())).await {
-                return Err(ClientError::refused(Refusal::Busy, "a move is not finished", what));
+                return Err(ClientError::refused(Refusal::Busy, "a move is still in progress", what));
             }
         }
         Ok(())

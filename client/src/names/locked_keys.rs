@@ -31,7 +31,7 @@ pub(crate) fn has_object_lock(policies: &Policies) -> bool {
 /// Fails if `policies` forbid publishing over the directory that has them.
 pub(crate) fn check_may_replace(policies: &Policies, what: &str) -> Result<()> {
     if has_object_lock(policies) {
-        return Err(refusal("a directory with the policy object-lock cannot be replaced", what));
+        return Err(refusal("a directory with the `object-lock` policy cannot be replaced", what));
     }
     Ok(())
 }
@@ -92,7 +92,7 @@ impl Client {
             let own = self.stat_inode(directory).await?.policies;
             if own.as_ref().is_some_and(has_object_lock) && self.may_have_locked_version(directory).await? {
                 return Err(refusal(
-                    "this directory cannot be removed or exchanged until its object locks end",
+                    "this directory cannot be removed or exchanged until its object locks expire",
                     what,
                 ));
             }
@@ -117,7 +117,7 @@ impl Client {
         what: &str,
     ) -> Result<()> {
         if self.is_pinned(parent, directory, at).await? {
-            let rule = "below the policy object-lock, a directory that has or had entries cannot be moved";
+            let rule = "under the `object-lock` policy, a directory that has or had entries cannot be moved";
             return Err(refusal(rule, what));
         }
         Ok(())
@@ -139,7 +139,7 @@ impl Client {
                 return Ok(());
             };
             if has_object_lock(&policies) && self.has_dead_entries(death.target).await? {
-                let rule = "below the policy object-lock, a directory that had entries can be undeleted only at its own path";
+                let rule = "under the `object-lock` policy, a directory that had entries can be undeleted only to its original path";
                 return Err(refusal(rule, &String::from_utf8_lossy(&death.name)));
             }
             Ok(())

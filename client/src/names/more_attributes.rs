@@ -39,7 +39,7 @@ impl Client {
                 Ok(first..first + NUMBERS_TAKEN)
             }
             Some(pb::write_result::Result::Error(error)) => {
-                Err(ClientError::from_shard(&error, "numbers for new files"))
+                Err(ClientError::from_shard(&error, "allocating ids for new files"))
             }
             _ => Err(ClientError::other_reply("write")),
         }

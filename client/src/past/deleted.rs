@@ -108,7 +108,11 @@ impl Client {
             }
             // Either the entry existed and was never deleted, or history has no entry of that name.
             self.at(at).lookup(path).await?;
-            return Err(ClientError::refused(Refusal::Exists, "it was not deleted since then", &what));
+            return Err(ClientError::refused(
+                Refusal::Exists,
+                "it has not been deleted since that time",
+                &what,
+            ));
         };
         if !death.owned {
             return Err(ClientError::of(ShardError::NotOwned, &what));
@@ -125,7 +129,8 @@ impl Client {
     pub async fn last_death(&self, directory: InodeId) -> Result<Death> {
         let what = format!("inode {directory}");
         check_directory(directory, &what)?;
-        let missing = || ClientError::refused(Refusal::NotFound, "history has no deletion of it", &what);
+        let missing =
+            || ClientError::refused(Refusal::NotFound, "no deletion of it is recorded in history", &what);
         let mut parent = self.last_parent(directory).await?;
         if parent.is_null() {
             // A directory that was undeleted forgets its former parents after a while.

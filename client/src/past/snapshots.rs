@@ -117,7 +117,7 @@ impl Client {
                     let count = meant.len();
                     let all = instants(meant.into_values());
                     let reason = format!(
-                        "snapshots of {count} different times have this name; use the time of one: {all}"
+                        "snapshots from {count} different times have this name; specify one by its time: {all}"
                     );
                     Err(refused(Refusal::Other, &reason))
                 }
@@ -186,7 +186,9 @@ impl Client {
     pub async fn create_locked_snapshot(&self, snapshot: Snapshot) -> Result<ListedSnapshot> {
         self.check_has_locks().await?;
         let Some(until) = snapshot.until.filter(|&until| until > self.date()) else {
-            return Err(ClientError::Invalid("a locked snapshot needs an end in the future".to_owned()));
+            return Err(ClientError::Invalid(
+                "a locked snapshot needs an expiry time in the future".to_owned(),
+            ));
         };
         self.put_snapshot(snapshot, until).await.map(ListedSnapshot::from_wire)
     }
@@ -201,7 +203,7 @@ impl Client {
     /// Fails unless all hosts support locked snapshots. Servers running 0.3.0 would ignore a lock.
     async fn check_has_locks(&self) -> Result<()> {
         if self.cluster_map().await?.level < LEVEL_0_4_0 {
-            let why = "locked snapshots must wait until all hosts have the new version";
+            let why = "locked snapshots cannot be used until all hosts have been upgraded";
             return Err(ClientError::Invalid(why.to_owned()));
         }
         Ok(())

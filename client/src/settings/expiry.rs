@@ -90,7 +90,7 @@ impl Client {
             }
             match Lifetime::Expire.in_policies(self.directory_inode(new_parent).await?.policies()) {
                 Some(there_ns) if own_ns < there_ns => refused(
-                    "its policy expire would delete files that the destination keeps; move the files in it, or unset that policy first",
+                    "its `expire` policy would delete files that the destination retains; move the files in it instead, or unset that policy first",
                 ),
                 _ => Ok(()),
             }

@@ -171,7 +171,7 @@ impl Handover {
         };
         for pair in &self.pairs {
             for (name, _) in pair.overridden() {
-                add(&pair.old, name, "the new directory has its own");
+                add(&pair.old, name, "the new directory already has its own setting");
             }
         }
         // Skip the S3 gateway's upload directory, which the gateway recreates.

@@ -37,7 +37,7 @@ const PREFERRED_BUSY: Duration = Duration::from_secs(60);
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1800);
 
 const WITHOUT_JANITOR: &str = "while no janitor is running";
-const UNTIL_UPGRADED: &str = "until all hosts have the new version";
+const UNTIL_UPGRADED: &str = "until all hosts have been upgraded";
 
 /// The errors that keep their kind when they are passed from the janitor to the user.
 const REFUSALS: [(Refusal, ShardError); 7] = [
@@ -117,7 +117,7 @@ impl Handover {
             return check_may_replace(&pair.old.policies, &what);
         }
         if self.client.cluster_map().await?.has_object_locks {
-            Err(refusal("a tree with the policy object-lock cannot be moved to another area", &what))
+            Err(refusal("a tree with the `object-lock` policy cannot be moved to another area", &what))
         } else {
             Ok(())
         }

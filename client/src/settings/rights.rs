@@ -42,7 +42,11 @@ impl Handover {
                 let other = InodeId(other.inode);
                 if Internal(client).lineage(InodeId(top.inode), other).await?.is_within(other) != Some(false)
                 {
-                    return Err(ClientError::refused(Refusal::Loop, "one directory is in the other", &what));
+                    return Err(ClientError::refused(
+                        Refusal::Loop,
+                        "one directory is inside the other",
+                        &what,
+                    ));
                 }
                 lists.push(areas);
             }
@@ -68,7 +72,7 @@ impl Handover {
             for pair in &self.pairs {
                 let mut ended = Policies::default();
                 pair.overridden().iter().for_each(|(_, policy)| policy.add_to(&mut ended));
-                self.check_may_end(&pair.old, &ended, "the new directory has its own")?;
+                self.check_may_end(&pair.old, &ended, "the new directory already has its own setting")?;
                 self.check_grants(pair)?;
                 self.check_stays_protected(pair)?;
                 if pair.missing().iter().any(SinglePolicy::is_quota) {
@@ -136,7 +140,10 @@ impl Handover {
         if !old.has(Setting::Grants) {
             Ok(())
         } else if new.has(Setting::Grants) {
-            refused(Refusal::Other, "it has grants, and so has the new directory; revoke those of one first")
+            refused(
+                Refusal::Other,
+                "both it and the new directory have grants; revoke the grants on one of them first",
+            )
         } else if self.role_in(&[old.registered.area]) > self.role_in(&new.areas) {
             // The user could otherwise purge any tree to which they only have write access.
             refused(

@@ -405,7 +405,7 @@ impl Client {
             return Ok(());
         }
         let reason = format!(
-            "the original would become history, and push other deleted files out of the {} that {} keeps; raise that limit, or use cp and rm",
+            "the original would move into history and evict other deleted files from the {} of history that {} retains; raise that limit, or use cp and rm",
             size(limit),
             self.quota_path(top).await
         );

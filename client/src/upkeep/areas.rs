@@ -79,7 +79,7 @@ impl Upkeep {
             offset = match page.pieces.iter().fold(page.offset, |end, piece| end.saturating_add(piece.size)) {
                 _ if !page.more => return Ok(ranges),
                 end if end > offset => end,
-                _ => return Err(ClientError::protocol("a page of pieces does not follow the one before")),
+                _ => return Err(ClientError::protocol("a page of pieces is out of order")),
             };
         }
     }

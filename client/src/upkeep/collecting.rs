@@ -421,7 +421,7 @@ impl DeadEntries {
         match last {
             Some(last) if last > before => (self.after, self.after_died_at) = last,
             None if !reply.more => {}
-            _ => return Err(ClientError::protocol("a page of dead entries does not follow the one before")),
+            _ => return Err(ClientError::protocol("a page of deleted entries is out of order")),
         }
         self.ended = !reply.more;
         Ok(Some(reply.entries))

@@ -132,7 +132,7 @@ impl ServedPlace {
             }
             Err(_) => {
                 return Err(PlaceAttemptError::Transient(format!(
-                    "{host}: no answer in {} s",
+                    "{host}: no reply in {} s",
                     patience.as_secs()
                 )));
             }

@@ -354,16 +354,16 @@ impl PurgeCheck<'_> {
             }
             SpareReason::Retention(_) => "retention keeps it",
             SpareReason::OldName(..) if published.is_some_and(|published| published.is_covered) => {
-                "`publish` has replaced it, and the retention of its former place keeps it; to remove it anyway, purge the path that ends with .replaced-by-publish"
+                "`publish` has replaced it, and the retention policy of its former location keeps it; to remove it anyway, purge the path that ends with .replaced-by-publish"
             }
             SpareReason::OldName(..) if version.key_outside().is_some() => {
-                "it was moved here, and is still a version of its former key; purge it by its name, or a directory with both places"
+                "it was moved here, and is still a version of its former key; purge it by name, or purge a directory that contains both locations"
             }
             SpareReason::OldName(..) => {
-                "the retention of a former name keeps it; an admin of both directories can purge it"
+                "the retention policy of its former path keeps it; an admin of both directories can purge it"
             }
             SpareReason::HardLink => {
-                "another hard link keeps this version; purge a directory that has all its names"
+                "another hard link keeps this version; purge a directory that contains all its hard links"
             }
             SpareReason::InUse(_) => "a program has it open",
             SpareReason::ObjectLock(state) => {

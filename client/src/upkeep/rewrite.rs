@@ -41,7 +41,7 @@ impl Upkeep {
         let needs = directory.spans_to_store(reader.size());
         if has > spans_max || needs > spans_max as u64 {
             let reason = format!(
-                "it has {has} spans and would have {needs}, of {spans_max} that can be swapped at once"
+                "it has {has} spans and would need {needs}, but at most {spans_max} can be swapped in one operation"
             );
             return Err(ClientError::refused(Refusal::TooLarge, reason, format!("inode {file}")));
         }
@@ -130,7 +130,7 @@ impl Upkeep {
             offset = match page.pieces.iter().fold(page.offset, |end, piece| end.saturating_add(piece.size)) {
                 _ if !page.more => return Ok(lenders),
                 end if end > offset => end,
-                _ => return Err(ClientError::protocol("a page of pieces does not follow the one before")),
+                _ => return Err(ClientError::protocol("a page of pieces is out of order")),
             };
         }
     }

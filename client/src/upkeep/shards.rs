@@ -90,7 +90,7 @@ impl Upkeep {
         let page = self.client.shared.ask_shard(shard, op).await?;
         let last = page.blocks.last().map(|block| block.file).max(page.loans.last().map(|loan| loan.file));
         if page.more && last.unwrap_or(0).max(page.looked_at) <= op.after_file {
-            return Err(ClientError::protocol("a page of garbage does not follow the one before"));
+            return Err(ClientError::protocol("a page of files to garbage-collect is out of order"));
         }
         Ok(page)
     }
@@ -215,7 +215,7 @@ pub(super) fn follows(after: InodeId, ids: impl Iterator<Item = u64>, more: bool
     let mut last = after.0;
     for id in ids {
         if id <= last {
-            return Err(ClientError::protocol("a page of files does not follow the one before"));
+            return Err(ClientError::protocol("a page of files is out of order"));
         }
         last = id;
     }

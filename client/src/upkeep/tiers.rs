@@ -164,7 +164,7 @@ impl Upkeep {
             self.client.shared.report(file, &BadBlock { index, service, block, damage });
         }
         if unread > missing {
-            return Err(unreachable(format!("the disks of inode {file}, whose copy in the bucket stays")));
+            return Err(unreachable(format!("the disks of inode {file}, so its copy in the bucket is kept")));
         }
         self.swap_span(file, span, Change::DropCopy(object.block)).await
     }

@@ -95,7 +95,7 @@ impl CacheTree {
             Some(target) => self.file(path, target).await,
             None => self.run.report(Event::Skipped(&Error::refused(
                 path,
-                "it is left out: the link does not point to a file in the cluster",
+                "skipped: the link does not point to a file in the cluster",
             ))),
         }
     }

@@ -131,7 +131,7 @@ impl Error {
     }
 
     pub(crate) fn stopped() -> Error {
-        Error::new(ErrorKind::Stopped, "", "stopped by the observer")
+        Error::new(ErrorKind::Stopped, "", "cancelled by the caller")
     }
 
     /// Rewrites the reason of a refusal. Other errors do not concern the path and are returned unchanged.

@@ -107,7 +107,7 @@ async fn matching(view: &View, path: &ClusterPath, last: GlobNameScope) -> Resul
             }
             for &among in parts {
                 if !names_in(view, above, name, &pattern, among, &mut next).await? {
-                    let why = format!("more than {MATCHES_MAX} paths match; name a directory instead");
+                    let why = format!("more than {MATCHES_MAX} paths match; specify a directory instead");
                     return Err(Error::refused(path, why));
                 }
             }

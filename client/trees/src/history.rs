@@ -102,7 +102,7 @@ fn unread(path: &ClusterPath, error: eggs_client::ClientError) -> Error {
         return Error::of(path, error);
     }
     let why = format!(
-        "permission denied: the versions of a name are kept in its directory, and no grant covers {}",
+        "permission denied: a file's versions are stored in its parent directory, and no grant covers {}",
         path.parent()
     );
     Error::of(path, error).reworded(|_| why)

@@ -20,7 +20,7 @@ use crate::{
 /// the copy itself.
 const BRIEF_BYTES: u64 = 1 << 20;
 const MOVER_LIFETIME: Duration = Duration::from_secs(30);
-const UNFINISHED: &str = "a mount has not finished writing it, so nothing is moved; wait until it is closed, or remove it if that mount has died (below .eggs-uploads, an S3 upload is not completed)";
+const UNFINISHED: &str = "a mount has not finished writing it, so nothing was moved; wait until it is closed, or remove it if that mount has crashed (under .eggs-uploads, it is an incomplete S3 upload)";
 
 /// Returns whether the cluster definitely refused the rename. After other errors, the rename may still take
 /// effect.
@@ -161,9 +161,9 @@ impl Trees {
             // A client with write delegations on directories may only have queued parts of the copy.
             client.sync().await.about(to)?;
             if client.late_failure_count() != failures {
-                return Err(Error::refused(from, "a queued change was refused while it was copied"));
+                return Err(Error::refused(from, "a queued change was rejected while it was being copied"));
             }
-            self.check_unchanged(from, began..Time::ZERO, "it was changed while it was copied").await
+            self.check_unchanged(from, began..Time::ZERO, "it was changed while it was being copied").await
         };
         let copying = Box::pin(copied);
         let is_brief =
@@ -213,7 +213,7 @@ impl Trees {
 
     /// Removes the original, whose copy was started at `began` and has taken over `settings`.
     async fn remove_original(&self, from: &ClusterPath, began: Time, settings: &BTreeSet<Setting>) -> Result {
-        const CHANGED: &str = "the copy is in place with the settings, but this original was changed in the meantime, so it is kept";
+        const CHANGED: &str = "the copy and its settings are in place, but the original was changed in the meantime, so it was not removed";
         if !settings.contains(&Setting::Mount) && !settings.contains(&Setting::AccessKeyRoot) {
             self.check_unchanged(from, began..Time::ZERO, CHANGED).await?;
             return self.remove_all(from).await;

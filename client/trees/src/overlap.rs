@@ -69,7 +69,7 @@ impl<'a> CopyEnds<'a> {
                 && self.is_reached(view, &part, &shown, &cluster).await?
                 && is_of(client, &part.mounted).await?
             {
-                let why = format!("a mount leads from there to eggs:{}: {harm}", shown.display());
+                let why = format!("through a mount, this path refers to eggs:{}: {harm}", shown.display());
                 let error = Error::refused(part.path.display(), why);
                 return Err(match (is_removed, part.is_inside()) {
                     (true, or_skip_mounts) => error.with_hint(Hint::DoNotDelete { or_skip_mounts }),

@@ -18,7 +18,7 @@ use crate::walk::{self, Entered, Visitor};
 use crate::{About, ClusterPath, Error, Event, Result, TreePath, Trees};
 
 pub(crate) fn report_left_out(run: &OperationRun, path: impl Display) -> Result {
-    run.report(Event::Skipped(&Error::refused(path, "it is left out: a mount has not finished writing it")))
+    run.report(Event::Skipped(&Error::refused(path, "skipped: a mount has not finished writing it")))
 }
 
 /// Returns a placeholder at or below `path`.

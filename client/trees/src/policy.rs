@@ -221,7 +221,7 @@ impl PoliciesChanged {
     pub fn warnings(&self) -> impl Iterator<Item = String> {
         let no_bucket = self
             .lacks_bucket
-            .then(|| "the cluster has no bucket, so nothing moves until it gets one".to_owned());
+            .then(|| "the cluster has no bucket, so no data is moved until one is added".to_owned());
         self.shortages.iter().flatten().map(ToString::to_string).chain(no_bucket)
     }
 }

@@ -98,7 +98,7 @@ fn versioning(text: &str) -> Result<VersioningChange, String> {
     match text {
         "on" => Ok(VersioningChange::On),
         "suspended" => Ok(VersioningChange::Suspend),
-        _ => Err(format!("versioning: '{text}': on or suspended is expected; `policy unset` ends it")),
+        _ => Err(format!("versioning: '{text}': on or suspended is expected; `policy unset` turns it off")),
     }
 }
 

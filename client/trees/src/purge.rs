@@ -561,7 +561,7 @@ impl PurgeTree {
             let left = links_left.entry(file.anchor()).or_insert(file.links().into());
             *left = left.saturating_sub(1);
             if *left == 0 {
-                sizes.push((link, file.size));
+                sizes.insert(link, file.size);
             }
         }
         Ok(sizes)

@@ -96,9 +96,10 @@ async fn put(
     for source in sources {
         run.is_refused(match source {
             Input::Path(path) => plan.add(&path).await,
-            Input::Stream(name, _) if plan.directory.is_some() => {
-                Err(Error::refused(destination, format!("is a directory; {name} needs the name of a file")))
-            }
+            Input::Stream(name, _) if plan.directory.is_some() => Err(Error::refused(
+                destination,
+                format!("is a directory; {name} needs a file name as its destination"),
+            )),
             Input::Stream(name, mut input) => put_stream(uploader, &mut input, &name, destination).await,
         })?;
     }

@@ -263,7 +263,9 @@ impl SnapshotCandidates {
             1 => "another directory".to_owned(),
             count => format!("{count} directories"),
         };
-        Err(format!("{which} with snapshot {name} had this path; name one by its inode instead: {named}"))
+        Err(format!(
+            "{which} with snapshot {name} previously had this path; specify one by its inode instead: {named}"
+        ))
     }
 }
 

@@ -119,7 +119,9 @@ async fn undelete(
 ) -> Result {
     let &UndeleteOptions { at, replace, dry_run, .. } = options;
     if options.copy_moved && at.is_unset() {
-        return Err(Error::invalid("entries that were moved away can only be copied if an instant is given"));
+        return Err(Error::invalid(
+            "entries that were moved elsewhere can only be copied if a point in time is given",
+        ));
     }
     let copies = if replace { Replace::File } else { Replace::Refuse };
     let mut tree = UndeleteTree {
@@ -190,7 +192,7 @@ async fn undelete_inode(
     options: &UndeleteOptions,
 ) -> Result<Top> {
     if !options.at.is_unset() || options.to.is_some() {
-        return Err(Error::invalid("an inode cannot be combined with an instant or a second path"));
+        return Err(Error::invalid("an inode cannot be combined with a point in time or a second path"));
     }
     path.name().ok_or_else(|| Error::refused(path, "file exists"))?;
     let client = tree.run.client();

@@ -64,7 +64,7 @@ impl Answer {
 }
 
 fn result_of(reply: pb::CrossdirReply) -> Reply {
-    reply.result.unwrap_or_else(|| Reply::Error(CrossdirError::Internal.with("an answer without result")))
+    reply.result.unwrap_or_else(|| Reply::Error(CrossdirError::Internal.with("the reply contains no result")))
 }
 
 /// Result of registering a caller.

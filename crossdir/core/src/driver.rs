@@ -683,7 +683,7 @@ fn write_outcome(result: pb::WriteResult) -> Result<StepOutcome, String> {
             Some(code) => Ok(StepOutcome::Refused(code, error.message)),
             None => Ok(StepOutcome::Refused(
                 ShardError::Internal,
-                format!("error {} of the shard: {}", error.code, error.message),
+                format!("shard error {}: {}", error.code, error.message),
             )),
         },
         Some(
@@ -700,7 +700,7 @@ fn write_outcome(result: pb::WriteResult) -> Result<StepOutcome, String> {
             | Wire::CollectAttributes(_)
             | Wire::LocalMkdir(_),
         )
-        | None => Err("a reply of another kind".to_owned()),
+        | None => Err("unexpected reply type".to_owned()),
     }
 }
 

@@ -187,7 +187,7 @@ impl Cluster {
             None => {
                 let first = common.open_shuckle(0, !common.layout.complete).await?;
                 let id = first.cluster();
-                let id = id.ok_or_else(|| StartError::Ended("the registry has no cluster".to_owned()))?;
+                let id = id.ok_or_else(|| StartError::Ended("the registry has no cluster id".to_owned()))?;
                 (Some(first), id)
             }
         };
@@ -290,7 +290,10 @@ impl Cluster {
         if let Err(error) = manifest.write(&layout.data) {
             tracing::warn!(%error, "cannot record which disks were removed");
         } else if !places.is_empty() {
-            tracing::info!(?places, "disks were removed: the next start creates new ones in their places");
+            tracing::info!(
+                ?places,
+                "disks were removed: the next start will create new ones to replace them"
+            );
         }
     }
 
@@ -415,7 +418,7 @@ impl Cluster {
             let hosts = self.hosts.iter_mut().flatten().map(|host| Box::pin(host.failed()));
             let hosts: Vec<_> = hosts.collect();
             if hosts.is_empty() {
-                return StartError::Ended("no host is left".to_owned());
+                return StartError::Ended("no hosts are still running".to_owned());
             }
             select_all(hosts).await.0
         })

@@ -35,7 +35,7 @@ pub enum StartError {
         path.display(), original.display()
     )]
     Copy { path: PathBuf, original: PathBuf },
-    #[error("--disks {asked}: a cluster in one process has 1 to {DISKS_MAX} disks")]
+    #[error("--disks {asked}: a single-process cluster must have 1 to {DISKS_MAX} disks")]
     DiskCount { asked: usize },
     #[error("--disks {asked}: the cluster in {} has {held} disks, and disks cannot be removed this way", path.display())]
     FewerDisks { path: PathBuf, held: usize, asked: usize },
@@ -61,7 +61,7 @@ pub enum StartError {
     Registry(#[from] RegistryCallError),
     #[error("not ready after {seconds} s: {what}", seconds = READY_MAX.as_secs())]
     NotReady { what: String },
-    #[error("a part of the cluster stopped: {0}")]
+    #[error("a cluster component stopped: {0}")]
     Ended(String),
 }
 

@@ -46,8 +46,7 @@ impl Grown {
             return Ok(None);
         }
         let bytes = fs::read(&path).map_err(|error| StartError::Io { path: path.clone(), error })?;
-        let why =
-            "it is damaged: delete it, and start with the --listen and --advertise that the other hosts know";
+        let why = "it is damaged: delete it, and start with the same --listen and --advertise addresses that the other hosts use for this host";
         toml::from_str(&String::from_utf8_lossy(&bytes)).map(Some).map_err(|_| refused(&path, why))
     }
 

@@ -31,7 +31,7 @@ pub enum LastHostError {
     #[error("unknown host; the other hosts of the cluster are {}", known.join(", "))]
     UnknownHost { host: String, known: Vec<String> },
     #[error(
-        "it answers at {address}, so it is not lost: continuing would create two conflicting clusters. If its data is gone, stop its services first"
+        "it is responding at {address}, so it is not lost: continuing would create two conflicting clusters. If its data is gone, stop its services first"
     )]
     NotLost { host: String, address: String },
     #[error(transparent)]

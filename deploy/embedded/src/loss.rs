@@ -108,11 +108,11 @@ pub(crate) fn refuse_taken_over(
     let taken = sites.iter().filter(|site| site.disk().is_some_and(is_taken)).collect::<Vec<_>>();
     let Some(first) = taken.first() else { return Ok(()) };
     let next = match first.disk().and_then(|disk| locate::data_of_disk(&first.path, disk.owner.cluster)) {
-        Some(other) => format!("Start the restored one: eggsctl up --data {}", word(&other)),
-        None => "Start the restored one, with the --data of that restore".to_owned(),
+        Some(other) => format!("Start the restored cluster: eggsctl up --data {}", word(&other)),
+        None => "Start the restored cluster, with the --data directory used for that restore".to_owned(),
     };
     let why = format!(
-        "`eggsctl restore` has taken over {} of the disks of this cluster, such as {}, so it cannot run any more. {next}",
+        "`eggsctl restore` has taken over {} of this cluster's disks, such as {}, so this cluster can no longer run. {next}",
         taken.len(),
         first.path.display()
     );
@@ -160,7 +160,7 @@ fn without_metadata(data: &Path, lost: &Lost, sites: &[Site]) -> StartError {
     let how = if has_backup {
         "Otherwise, restore it from the backup on the disks"
     } else {
-        "These disks have no backup of it, so add the cluster's other disks, or name its bucket instead, and restore it"
+        "These disks have no backup of it, so add the cluster's other disks to this command, or specify its bucket instead, and restore it"
     };
     let paths = sites.iter().map(|site| word(&site.path)).collect::<Vec<_>>().join(" ");
     let aside = |store: &PathBuf| format!("mv {} {} && ", word(store), word(&store.with_extension("old")));

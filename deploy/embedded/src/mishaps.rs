@@ -64,8 +64,7 @@ fn is_same_directory(one: &Path, other: &Path) -> bool {
 
 fn shares_disk(data: &Path, disk: &Path, original: &Path) -> StartError {
     let why = format!(
-        "it is a copy of {0}, and would change the disks of that cluster, such as {1}. Copy all disks too, and name each copy with \
-         --disk. If this directory replaces {0}, delete or rename that one",
+        "it is a copy of {0}, and would modify that cluster's disks, such as {1}. Copy all disks too, and specify each copy with --disk. If this directory replaces {0}, delete or rename the original",
         original.display(),
         disk.display()
     );
@@ -89,7 +88,7 @@ pub(crate) fn refuse_older(layout: &ClusterLayout, cluster: ClusterId) -> Result
         return Ok(());
     }
     let why = format!(
-        "its metadata is older than its disks, whose backup of {} has later changes. It was not started. If this is an old copy, start the newer directory. To discard those changes, move the `backup` directories off the disks. Otherwise, restore that backup: eggsctl restore {} --data {}",
+        "its metadata is older than its disks, whose backup from {} contains later changes. It was not started. If this is an old copy, start the newer directory. To discard those changes, move the `backup` directories off the disks. Otherwise, restore that backup: eggsctl restore {} --data {}",
         utc_minute(Time(newest.cut)),
         disks.iter().map(|disk| word(disk)).collect::<Vec<_>>().join(" "),
         word(&layout.data)

@@ -215,7 +215,10 @@ impl Naming<'_> {
             SiteContents::Unusable(why) => why.clone(),
             SiteContents::Vacant if site.mount != named.mount => not_mounted(&named.mount),
             SiteContents::Vacant if !is_replaced => {
-                format!("if it is dead, and a new one is in its place, start with --replaced {}", named.id)
+                format!(
+                    "if the disk has failed and a new one is installed in its place, start with --replaced {}",
+                    named.id
+                )
             }
             SiteContents::Vacant if !site.is_writable => NOT_WRITABLE.to_owned(),
             SiteContents::Vacant => {
@@ -242,7 +245,7 @@ impl Naming<'_> {
             }
             SiteContents::Unusable(why) => return refuse(why),
             SiteContents::Vacant if site.real.starts_with(&self.data) => {
-                return refuse("it is in the data directory: choose a place outside, or use --disks N");
+                return refuse("it is inside the data directory: choose a path outside it, or use --disks N");
             }
             SiteContents::Vacant if let Some(mount) = mount.filter(|mount| **mount != site.mount) => {
                 return refuse(&not_mounted(mount));
@@ -251,7 +254,7 @@ impl Naming<'_> {
             SiteContents::Vacant => NamedDisk::new(site, given.class.unwrap_or(CLASS_FLASH)),
         };
         if self.layout.disks == DISKS_MAX {
-            return refuse(&format!("a cluster in one process has at most {DISKS_MAX} disks"));
+            return refuse(&format!("a single-process cluster can have at most {DISKS_MAX} disks"));
         }
         self.layout.named.insert(self.layout.disks, named);
         self.layout.disks += 1;
@@ -262,7 +265,7 @@ impl Naming<'_> {
     /// Checks that a disk's folder does not overlap another disk or contain the data directory.
     fn check_nesting(&self, site: &Site) -> Result<(), StartError> {
         if self.data.starts_with(&site.real) {
-            let why = "the data directory must not be in a disk: give each a directory of its own";
+            let why = "the data directory must not be inside a disk's directory: use separate directories";
             return Err(refused(&site.path, why));
         }
         let mut used = self.sites.iter().enumerate().filter(|(n, _)| !self.layout.is_retired(*n));
@@ -332,8 +335,7 @@ pub(crate) fn is_foreign<'a>(
     let theirs = sites.filter(|site| site.disk().is_some_and(|disk| disk.owner.cluster == cluster));
     let paths = theirs.map(|site| word(&site.path)).collect::<Vec<_>>().join(" ");
     let why = format!(
-        "it is a disk of another cluster ({cluster}). Empty it if you no longer need that. If that cluster has lost its metadata, \
-         restore it into a new directory: eggsctl restore {paths} --data DIRECTORY"
+        "it is a disk of another cluster ({cluster}). Empty it if you no longer need its data. If that cluster has lost its metadata, restore it into a new directory: eggsctl restore {paths} --data DIRECTORY"
     );
     refused(path, why)
 }

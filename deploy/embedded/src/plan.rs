@@ -35,7 +35,7 @@ impl ClusterLayout {
         if layout.is_read_only && !(more.disks.is_empty() && more.replaced.is_empty()) {
             return Err(refused(
                 data,
-                "a read-only restore keeps the disks that it was given, and accepts no others",
+                "disks cannot be added to a read-only restore: it uses only the disks that it was restored with",
             ));
         }
         if more.disks.is_empty() {
@@ -63,13 +63,13 @@ impl ClusterLayout {
             return Err(StartError::FewerDisks { path: self.data.clone(), held, asked: self.disks });
         }
         if self.disks > held && !self.named.is_empty() {
-            let why = "its disks were named with --disk PATH, so add more the same way: --disks would create folders here";
+            let why = "its disks were specified with --disk PATH, so add more the same way: --disks would create folders in the data directory";
             return Err(refused(&self.data, why));
         }
         if !self.complete && self.has_served_without_folders() {
             return Err(refused(
                 &self.data,
-                "cluster.toml is missing, which lists the disks: name them all with --disk",
+                "cluster.toml, which lists the disks, is missing: specify every disk with --disk",
             ));
         }
         Ok(())

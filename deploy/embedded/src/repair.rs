@@ -37,7 +37,7 @@ pub(crate) fn repair(data: &Path) -> Result<(), StartError> {
     for (file, bytes) in files {
         let path = data.join(file.name);
         file.write(data, &bytes).map_err(|error| StartError::Io { path: path.clone(), error })?;
-        tracing::warn!(file = %path.display(), "a file was missing or damaged, and was put back from its copies");
+        tracing::warn!(file = %path.display(), "a file was missing or damaged, and was restored from its copies");
     }
     if let Some(cluster) = label {
         directory::label(data, "embedded", cluster)?;
@@ -56,8 +56,7 @@ fn refuse_new_secret(path: &Path, copy: &[u8]) -> Result<(), StartError> {
     if !is_read || bytes.all(|(at, byte)| copy.get(at).is_some_and(|old| old.eq_ignore_ascii_case(byte))) {
         return Ok(());
     }
-    let why = "it is not a secret. For a new one, write 64 hexadecimal digits into it (docs/operate/access.md#a-new-secret). \
-               For the old one, delete it, and the next start puts that back";
+    let why = "it does not contain a valid secret. To set a new secret, write 64 hexadecimal digits into the file (docs/operate/access.md#a-new-secret). To keep the old secret, delete the file, and the next start restores it";
     Err(refused(path, why))
 }
 
@@ -82,10 +81,10 @@ fn put_aside(store: &Path) -> Result<(), StartError> {
     let aside: PathBuf = (1..=u32::MAX).map(name).find(|aside| !aside.exists()).unwrap_or_else(|| name(0));
     if let Err(error) = std::fs::rename(store, &aside) {
         let why = format!(
-            "its FORMAT file is lost, and it cannot be moved aside ({error}): empty it, and the other hosts fill it again"
+            "its FORMAT file is lost, and the directory cannot be renamed ({error}): empty it, and it will be rebuilt from the other hosts"
         );
         return Err(refused(store, why));
     }
-    tracing::warn!(folder = %aside.display(), "a store has lost its FORMAT file: it was moved aside, and the other hosts fill a new one");
+    tracing::warn!(folder = %aside.display(), "a metadata store has lost its FORMAT file: its directory was renamed, and the store will be rebuilt from the other hosts");
     Ok(())
 }

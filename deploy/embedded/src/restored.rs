@@ -51,7 +51,7 @@ fn write(mut layout: ClusterLayout, cluster: ClusterId, disks: &[PathBuf]) -> Re
     }
     add_named(&mut layout, others);
     if layout.disks > DISKS_MAX {
-        return Err(refused(&data, format!("a cluster in one process has at most {DISKS_MAX} disks")));
+        return Err(refused(&data, format!("a single-process cluster can have at most {DISKS_MAX} disks")));
     }
     let mut free = BTreeSet::new();
     if disks.is_empty() {

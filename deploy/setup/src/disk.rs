@@ -80,7 +80,9 @@ impl Disk {
         for (n, one) in disks.iter().enumerate() {
             let is_in = |inner: &Disk, outer: &Disk| Path::new(&inner.path).starts_with(&outer.path);
             if let Some(other) = disks[..n].iter().find(|other| is_in(one, other) || is_in(other, one)) {
-                return Err(Error::Refused(format!("{one} and {other} are in the same directory")));
+                return Err(Error::Refused(format!(
+                    "{one} and {other} are the same directory, or one is inside the other"
+                )));
             }
         }
         Ok(())
@@ -104,7 +106,7 @@ impl Disk {
         }
         if machine::is_unmounted(&folder) {
             return Err(Error::Refused(format!(
-                "{}: /etc/fstab has a file system for it, which is not mounted",
+                "{}: its file system is listed in /etc/fstab, but is not mounted",
                 self.path
             )));
         }
@@ -193,8 +195,7 @@ impl Setup<'_> {
     async fn disks_as_they_are(&self) -> Result<DiskChange> {
         let all =
             [ServiceSettingsFile::read(HostService::Host)?, ServiceSettingsFile::read(HostService::Blockd)?];
-        let why = "this machine has no disks in /etc/eggsfs: run this on a host. If `eggsctl up` runs here, stop it, and name the new \
-                   disk at its start: `eggsctl up --disk PATH`";
+        let why = "this machine has no disks configured in /etc/eggsfs: run this on a cluster host. If `eggsctl up` runs here, stop it, and restart it with the new disk: `eggsctl up --disk PATH`";
         let none = || Error::Refused(why.to_owned());
         let settings =
             all.into_iter().find(|settings| !settings.texts("disk").is_empty()).ok_or_else(none)?;
@@ -253,7 +254,7 @@ impl Setup<'_> {
             change.keep(|disk| !disk.is_at(&old.path) || *disk == new)?;
             change.settings.add("replaced", [BlockServiceId(old.id).to_string()]);
         } else if new.is_at(&old.path) {
-            let why = "still works: name the directory of the new disk. To swap it in its place, first run `eggsctl disk drain --wait`, and stop its service meanwhile";
+            let why = "still works: specify the new disk's directory. To replace it at the same path, first run `eggsctl disk drain --wait`, and stop its service during the swap";
             return Err(Error::Refused(format!("{} {why}", old.path)));
         }
         change.old = Some(old);

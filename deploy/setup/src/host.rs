@@ -123,7 +123,7 @@ impl Host {
         let Some(key) = ["host", "disk"].into_iter().chain(address).find(differs) else { return Ok(()) };
         let advice = match key {
             "advertise" => "To change its address, add --advertise ADDRESS",
-            _ => "`eggsctl disk add` and `disk replace` change its disks",
+            _ => "To change its disks, use `eggsctl disk add` or `disk replace`",
         };
         let file = before.path();
         let value = before.texts(key).join(", ");
@@ -141,7 +141,7 @@ impl Host {
             // Refuse an open cluster, because its ports would be exposed to the network.
             if !secret::load(Path::new(machine::SECRET))?.gate().is_closed() {
                 return Err(Error::Refused(
-                    "this host has a cluster that is open: run `eggsctl close` first".to_owned(),
+                    "this host has an open cluster (no login required): run `eggsctl close` first".to_owned(),
                 ));
             }
         } else {
@@ -224,7 +224,7 @@ impl Setup<'_> {
         let name = services.name.clone();
         if !is_known(&map, &name) {
             return Err(Error::Refused(format!(
-                "the cluster has no host {name}: `eggsctl host join` with the same invitation adds one"
+                "the cluster has no host {name}: to add it, run `eggsctl host join` with the same invitation"
             )));
         }
         let is_ours = |address: &String| {
@@ -258,7 +258,7 @@ impl Setup<'_> {
             Wait::new(&client, self.timeout).on_progress(&mut self.on_progress).until_healthy().await?;
         let not_yet = || {
             Error::Refused(format!(
-                "{name} is replaced, but the cluster is not healthy yet: `eggsctl doctor` says why"
+                "{name} was replaced, but the cluster is not healthy yet: run `eggsctl doctor` for details"
             ))
         };
         is_healthy.then_some(joined).ok_or_else(not_yet)
@@ -284,7 +284,9 @@ impl Setup<'_> {
             }
             // A restore would mistake this secret for the secret of the disks' cluster.
             secret::discard()?;
-            return Err(Error::Refused(format!("the invitation is used up, but {refusal}")));
+            return Err(Error::Refused(format!(
+                "the invitation has been used and is no longer valid, but setup failed: {refusal}"
+            )));
         }
         // Hosts may have joined since the invitation was made.
         let registries = map

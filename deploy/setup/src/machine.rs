@@ -108,7 +108,7 @@ pub(crate) fn cluster() -> Option<eggs_proto::ClusterId> {
 pub(crate) fn check_cluster(joined: eggs_proto::ClusterId) -> Result {
     match cluster() {
         Some(own) if own != joined => Err(Error::Refused(format!(
-            "{STATE} has the metadata of another cluster ({own}). {}",
+            "{STATE} contains the metadata of another cluster ({own}). {}",
             after_restore()
         ))),
         _ => Ok(()),

@@ -31,7 +31,9 @@ pub struct Plan {
 /// Refuses a path that the services could not use.
 pub(crate) fn check_visible(path: &Path) -> Result {
     match HIDDEN.iter().find(|hidden| path.starts_with(hidden)) {
-        Some(hidden) => Err(Error::Refused(format!("{}: the services cannot see {hidden}", path.display()))),
+        Some(hidden) => {
+            Err(Error::Refused(format!("{}: the services cannot access {hidden}", path.display())))
+        }
         None => Ok(()),
     }
 }
@@ -151,9 +153,9 @@ impl fmt::Display for Plan {
                 .filter(|line| !line.is_empty() && !line.starts_with('#'))
                 .try_for_each(|line| writeln!(f, "    {line}"))?;
         }
-        self.folders
-            .iter()
-            .try_for_each(|folder| writeln!(f, "would give {} to the user eggsfs", folder.display()))?;
+        self.folders.iter().try_for_each(|folder| {
+            writeln!(f, "would change the owner of {} to the user eggsfs", folder.display())
+        })?;
         write!(f, "would start {}", self.units.join(", "))
     }
 }

@@ -39,7 +39,7 @@ pub(crate) async fn obtain(invitation: &Invitation, timeout: Duration) -> Result
     if path.exists() {
         let other = || {
             Error::Refused(format!(
-                "{} is the secret of another cluster: this host is part of that one. {}",
+                "{} is the secret of another cluster, which this host already belongs to. {}",
                 path.display(),
                 machine::after_restore()
             ))

@@ -86,7 +86,10 @@ async fn send(
 async fn store(state: &CacheServerState, path: &[u8], request: Request) -> Answer {
     let client = &state.config.client;
     if request.headers().contains_key(header::CONTENT_RANGE) || path.ends_with(b"/") {
-        return Err(CacheApiError(StatusCode::BAD_REQUEST, "PUT stores one whole file".to_owned()));
+        return Err(CacheApiError(
+            StatusCode::BAD_REQUEST,
+            "PUT can only upload a whole file, not a range or a directory".to_owned(),
+        ));
     }
     let own = client.own_attributes(0);
     let above = &path[..path.iter().rposition(|&byte| byte == b'/').unwrap_or(0).max(1)];

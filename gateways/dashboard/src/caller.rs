@@ -178,8 +178,7 @@ impl RequestSender {
                 // Another site can point one of its own names at this host's address (DNS rebinding).
                 let misnamed = (!is_asked_here(request, &state.advertised)).then(|| {
                     format!(
-                        "without a login, files and history are shown only at localhost, an IP address or {}, so that no other site \
-                         can read them. For this name, get a link from `eggsctl dashboard --secret-file FILE --address NAME:PORT`",
+                        "without a login, files and history are shown only at localhost, an IP address or {}, so that no other site can read them. To use this host name, get a link from `eggsctl dashboard --secret-file FILE --address NAME:PORT`",
                         state.advertised
                     )
                 });

@@ -105,7 +105,7 @@ impl Clients {
         if all.len() >= CLIENTS_MAX && !all.contains_key(&user) {
             let idle = all.iter().filter(|(_, (connection, _))| Arc::strong_count(connection) == 1);
             let oldest = idle.min_by_key(|(_, (_, used))| *used).map(|(user, _)| user.clone());
-            all.remove(&oldest.ok_or_else(|| ApiErrorCode::Busy.with("too many users at a time"))?);
+            all.remove(&oldest.ok_or_else(|| ApiErrorCode::Busy.with("too many concurrent users"))?);
         }
         let (connection, used) = all.entry(user).or_insert_with(|| {
             let trust = || Trust::of_login(self.secret.trust().authority());

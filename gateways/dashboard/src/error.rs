@@ -91,7 +91,7 @@ impl From<TransferError> for Error {
     fn from(error: TransferError) -> Error {
         match error {
             // Only uploads can be busy, because downloads wait without a deadline of their own.
-            TransferError::Busy => ApiErrorCode::Busy.with("too many uploads at a time"),
+            TransferError::Busy => ApiErrorCode::Busy.with("too many concurrent uploads"),
             TransferError::Cut | TransferError::Silent => ApiErrorCode::Invalid.with(error),
             TransferError::Cluster(error) => error.into(),
         }

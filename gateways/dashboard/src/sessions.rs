@@ -142,7 +142,7 @@ impl Sessions {
             _ if is_good => return Ok(()),
             _ => {
                 return Err(ApiErrorCode::Unavailable
-                    .with("your rights have changed, and the registry does not answer"));
+                    .with("your permissions have changed, and the registry is not responding"));
             }
         };
         let mut sessions = self.sessions.lock();

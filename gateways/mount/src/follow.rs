@@ -177,7 +177,7 @@ impl RunningMount {
         // Unmounting does not wait for this task.
         self.runtime.spawn(async move {
             if let Err(error) = mount.follow_growth(node).await {
-                tracing::debug!(%error, "cannot follow an open file");
+                tracing::debug!(%error, "cannot check an open file for appended data");
             }
         });
     }

@@ -390,7 +390,7 @@ async fn detach(mount: &RunningMount, mountpoint: &Path, session: &Session, grac
     };
     let idle = until(|| !is_used && session.connection.is_alive() && mount.is_unused());
     if tokio::time::timeout(grace, session.ended.run_until_cancelled(idle)).await.is_err() {
-        tracing::warn!("the grace time is over; disconnecting programs that still use the mount");
+        tracing::warn!("the grace period has expired; disconnecting programs that still use the mount");
     }
 }
 

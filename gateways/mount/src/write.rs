@@ -99,7 +99,7 @@ impl WritableFiles {
         let files: Vec<WritableFile> = self.files.lock().values().map(|(_, file)| file.clone()).collect();
         for file in files {
             if let Err(errno) = file.cut_off().await {
-                tracing::debug!(errno = errno.0, "cannot cut off an open file");
+                tracing::debug!(errno = errno.0, "cannot disconnect an open file");
             }
         }
     }

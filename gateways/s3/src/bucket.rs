@@ -136,7 +136,7 @@ async fn instant(caller: &Caller, bucket: &str, snapshot: &str) -> S3Result<Time
     let Some(time) = Typed::parse(snapshot).ok().filter(Typed::is_exact) else {
         return Err(s3_error!(
             NoSuchBucket,
-            "{bucket} has no snapshot of this name, or several; a time is written as in 20261201T180000Z"
+            "{bucket} has no snapshot with this name, or more than one; to specify a time, use the format 20261201T180000Z"
         ));
     };
     let now = caller.client.now();

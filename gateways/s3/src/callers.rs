@@ -161,7 +161,7 @@ impl Callers {
         };
         let root = match root {
             Err(error) if error.is_not_found() => {
-                Err(s3_error!(AccessDenied, "the root directory of this key is gone"))
+                Err(s3_error!(AccessDenied, "this access key's root directory no longer exists"))
             }
             root => root.s3(),
         }?;
@@ -222,7 +222,7 @@ impl Callers {
                 Ok(Err(error)) if error.refusal() == Some(eggs_client::Refusal::PermissionDenied) => {
                     return Err(error).s3();
                 }
-                _ => tracing::warn!("the registry does not answer; access keys stay as they were"),
+                _ => tracing::warn!("the registry is not responding; using cached access keys"),
             }
             known.asked = Instant::now();
         }
@@ -231,7 +231,7 @@ impl Callers {
 
     async fn look_up(&self, id: &str) -> S3Result<Slot> {
         let Ok(Ok(place)) = timeout(FRESH, Arc::clone(&self.lookups).acquire_owned()).await else {
-            return Err(s3_error!(SlowDown, "too many requests have unknown keys"));
+            return Err(s3_error!(SlowDown, "too many concurrent requests with unknown access keys"));
         };
         let Some(key) = self.gateway.open_access_key(id).await.s3()? else {
             tokio::spawn(async move {

@@ -66,7 +66,7 @@ pub fn preflight(page: Option<&CrossOriginPage>, asked: &HeaderMap) -> S3Result<
         return Err(with_code("BadRequest", message.to_owned()));
     };
     if page.is_none() {
-        return Err(s3_error!(AccessDenied, "this origin is not within the gateway's --cors-origin"));
+        return Err(s3_error!(AccessDenied, "this origin is not allowed by the gateway's --cors-origin"));
     }
     if !METHODS.contains(&method) {
         return Err(s3_error!(AccessDenied, "S3 has no such method"));
@@ -98,7 +98,10 @@ impl CrossOriginPage {
         let sharing = self.sharing.get_or_init(|| CorsSharing::of(rules, &self.origin, self.method.as_str()));
         let is_read = matches!(self.method, Method::GET | Method::HEAD);
         if *sharing == CorsSharing::Nothing && !is_read && form.is_none() {
-            return Err(s3_error!(AccessDenied, "no rule of the bucket allows this origin and method"));
+            return Err(s3_error!(
+                AccessDenied,
+                "none of the bucket's CORS rules allows this origin and method"
+            ));
         }
         Ok(())
     }

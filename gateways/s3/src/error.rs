@@ -40,7 +40,7 @@ pub fn failed(error: ClientError) -> S3Error {
     let ClientError::Refused { kind, reason, .. } = &error else {
         tracing::warn!(%error, "a request has failed");
         return if error.is_unreachable() {
-            with_code("ServiceUnavailable", "the cluster does not answer".to_owned())
+            with_code("ServiceUnavailable", "the cluster is not responding".to_owned())
         } else {
             with_code("InternalError", "see the gateway's log for the cause".to_owned())
         };

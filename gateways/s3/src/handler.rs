@@ -114,7 +114,7 @@ impl S3RequestHandler {
             _ => return None,
         };
         let answer = is_well.then(|| Response::new(Body::empty()));
-        Some(answer.ok_or_else(|| s3_error!(ServiceUnavailable, "the cluster does not answer")))
+        Some(answer.ok_or_else(|| s3_error!(ServiceUnavailable, "the cluster is not responding")))
     }
 
     async fn upload_form(

@@ -35,7 +35,7 @@ async fn serve(args: GatewayArgs, stop: CancellationToken) -> anyhow::Result<()>
             Client::builder().addresses(with_remembered(&args.shuckle)).secret(secret)
         }
         (None, None) => anyhow::bail!(
-            "either --login-file or --secret-file is needed; `eggsctl user add NAME --gateway` makes a login"
+            "either --login-file or --secret-file is needed; `eggsctl user add NAME --gateway` creates a login"
         ),
     };
     let listener = server::bind(args.metrics_listen).await?;

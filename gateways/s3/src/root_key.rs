@@ -79,12 +79,12 @@ impl RootKeyArgs {
         // These characters separate the parts of a signature.
         let is_allowed = |byte: u8| byte.is_ascii_graphic() && !b"/,=:".contains(&byte);
         if !(1..=ID_BYTES_MAX).contains(&id.len()) || !id.bytes().all(is_allowed) {
-            return Err("EGGS_S3_ACCESS_KEY or --s3-access-key must have a name, without spaces and / , = :"
+            return Err("EGGS_S3_ACCESS_KEY or --s3-access-key must be set to a name without spaces or any of / , = :"
                 .to_owned());
         }
         if secret.len() < SECRET_BYTES_MIN {
             return Err(format!(
-                "{SECRET_VARIABLE} or --s3-secret-key-file must have a secret of at least {SECRET_BYTES_MIN} characters"
+                "{SECRET_VARIABLE} or --s3-secret-key-file must contain a secret of at least {SECRET_BYTES_MIN} characters"
             ));
         }
         if let Some(name) = buckets.iter().find(|name| !s3s::path::check_bucket_name(name)) {

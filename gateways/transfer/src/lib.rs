@@ -27,7 +27,7 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// No memory became available in time. A retry can help.
-    #[error("too many transfers at a time")]
+    #[error("too many concurrent transfers")]
     Busy,
     /// The body of the request is incomplete.
     #[error("the upload was interrupted, and nothing was stored")]

@@ -121,7 +121,9 @@ impl Backlog {
         let Some(rate) = &mut self.rate else { return };
         match (whole, rate.per_second(now)) {
             (Some(due), rate @ 1..) => task.seconds_left = due.entries.div_ceil(rate),
-            (None, _) if task.state.is_empty() => "still counting what is due".clone_into(&mut task.state),
+            (None, _) if task.state.is_empty() => {
+                "still counting the pending work".clone_into(&mut task.state)
+            }
             _ => {}
         }
     }

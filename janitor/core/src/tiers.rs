@@ -116,7 +116,7 @@ pub fn storage_on_return(
         if !layout.fitting().map_or(found >= needed, fits) {
             let class = class_name((*storage_class).into());
             return Err(format!(
-                "it needs free space on {needed} {class} disks to leave the last bucket, but found only {found}"
+                "moving it out of the last bucket needs free space on {needed} {class} disks, but found only {found}"
             ));
         }
     }

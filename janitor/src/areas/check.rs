@@ -187,7 +187,7 @@ impl AreaCheck<'_> {
         }
         let file = InodeId(borrower.file);
         let name = String::from_utf8_lossy(&borrower.name);
-        tracing::warn!(area = self.area.number, %file, %name, %error, "cannot rewrite a file that borrows from outside its area");
+        tracing::warn!(area = self.area.number, %file, %name, %error, "cannot rewrite a file that shares data with a file outside its area");
         if self.failed.is_empty() {
             self.first = format!("{name} (inode {file}): {error}").trim_start().to_owned();
             while self.first.len() > UNCHECKED_TEXT_BYTES_MAX {
@@ -245,7 +245,7 @@ pub(crate) async fn published(context: &JanitorContext, marked: &pb::MarkedFile)
         let borrower = pb::Borrower { file: file.0, directory: marked.directory, name: marked.name.clone() };
         return match rewrite(context, &borrower, InodeId(area.directory)).await {
             Err(error) if !is_transient(&error) => {
-                tracing::warn!(area = number, %file, %error, "cannot rewrite a file that borrows from outside its area");
+                tracing::warn!(area = number, %file, %error, "cannot rewrite a file that shares data with a file outside its area");
                 context.upkeep.unmark(file.shard(), vec![file.0]).await
             }
             result => result,

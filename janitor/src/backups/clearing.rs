@@ -51,7 +51,7 @@ async fn try_clear(
     // A janitor that has taken over may have chosen this disk.
     let map = context.registry.map(false).await.map_err(|error| BackupError::Source(error.to_string()))?;
     if context.is_chosen(&map) && !DestructiveWork::Thinning.waits(&map) && may_go() {
-        tracing::info!(disk = %id, "removing the backup of a disk");
+        tracing::info!(disk = %id, "removing the backup stored on a disk");
         place::clear(&served).await?;
     }
     Ok(())

@@ -33,7 +33,7 @@ pub(crate) async fn run(context: &JanitorContext) {
         }
         let counted = all(context, &jobs).await;
         if let Err(BacklogCountError::Failed(error)) = &counted {
-            tracing::debug!(%error, "cannot count the due entries");
+            tracing::debug!(%error, "cannot count the entries that are due for collection");
         }
         context.backlog.lock().end_count(counted.is_ok(), context.now());
     }

@@ -35,7 +35,7 @@ pub(super) async fn mark(
 fn unless_refused<T: Default>(answer: eggs_cloud::Result<T>) -> Result<T, ExportRoundError> {
     match answer {
         Err(error) if error.may_concern_one_key() && error.kind() != ErrorKind::Away => {
-            tracing::warn!(%error, "an export cannot mark its bucket, so an image of the cluster could write there");
+            tracing::warn!(%error, "an export cannot write its ownership marker to the bucket, so a copy of this cluster could also write there");
             Ok(T::default())
         }
         answer => answer.map_err(|error| ExportRoundError::Other(error.to_string())),

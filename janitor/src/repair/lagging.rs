@@ -31,7 +31,7 @@ impl RepairRound {
             let lap = if is_comparable { now.since(&start, flight) } else { Lap::KeptUp };
             if lap == Lap::FarBehind {
                 tracing::warn!(
-                    "repair is far slower here than on other hosts: their janitors take over this share"
+                    "repair is far slower here than on other hosts: their janitors are taking over this host's repair work"
                 );
                 self.context.headway.lock().fell_behind(now.at);
             }

@@ -266,7 +266,9 @@ async fn replace(
                 match failed {
                     BlockReplacementFailure::Left => {}
                     BlockReplacementFailure::Relieved => {
-                        return Err(ClientError::Invalid("other janitors take over".to_owned()));
+                        return Err(ClientError::Invalid(
+                            "other janitors are taking over this repair".to_owned(),
+                        ));
                     }
                     BlockReplacementFailure::Span(_)
                         if attempt < TRIES && has_changed(context, key, &span).await => {}

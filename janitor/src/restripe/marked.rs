@@ -38,7 +38,7 @@ async fn of_shard(context: &JanitorContext, shard: ShardId) -> Result<(), Client
             page.files.extract_if(.., |marked| !marked.unchecked_areas.is_empty()).collect::<Vec<_>>();
         for marked in unchecked.iter().filter(|_| context.works()) {
             if let Err(error) = check::published(context, marked).await {
-                tracing::debug!(file = %InodeId(marked.file), %error, "a new file is not checked for its areas yet");
+                tracing::debug!(file = %InodeId(marked.file), %error, "a new file has not yet been checked against its areas");
             }
         }
         let marks = page.files.iter().map(|marked| mark(context, marked)).collect::<Vec<_>>();
@@ -81,7 +81,7 @@ async fn settle(context: &JanitorContext, marked: &pb::MarkedFile) -> Result<(),
         Err(error) => error,
     };
     if !error.is_not_found() {
-        tracing::warn!(%file, %error, "a version that keeps older ones alive was not restriped");
+        tracing::warn!(%file, %error, "a version that prevents older versions from being freed was not restriped");
     }
     let is_final = matches!(error, ClientError::DataLost { .. } | ClientError::Corrupt { .. })
         || matches!(error.refusal(), Some(Refusal::NotFound | Refusal::TooLarge));

@@ -180,7 +180,10 @@ impl<'a> Checker<'a> {
             Some(Key::Policy(directory)) => {
                 let row = self.try_get_row::<pb::DirectoryRow>(&schema::directory_key(directory))?;
                 if row.is_none_or(|row| row.policies.is_none()) {
-                    self.find(24, format_args!("directory {directory} is listed, and has no policy"));
+                    self.find(
+                        24,
+                        format_args!("directory {directory} is in the policy index, but has no policy"),
+                    );
                 }
             }
             Some(Key::Child(directory, child)) => self.child(directory, child, value)?,
@@ -215,7 +218,7 @@ impl<'a> Checker<'a> {
         }
         let next = id.kind().map_or(0, |kind| *next_inode(&mut self.meta, kind));
         if id.counter() >= next {
-            self.find(9, format_args!("inode {id} is not below the counter {next}"));
+            self.find(9, format_args!("inode {id} is not below the inode counter {next}"));
         }
     }
 
@@ -245,10 +248,13 @@ impl<'a> Checker<'a> {
         self.inode(id);
         self.recount(id, &row)?;
         if row.visit != 0 && !self.exists(&schema::visit_key(Time(row.visit), id))? {
-            self.find(22, format_args!("the visit of directory {id} is not listed"));
+            self.find(
+                22,
+                format_args!("the scheduled collection of directory {id} is missing from the index"),
+            );
         }
         if row.policies.is_some() && is_counted(&self.meta, id) && !self.exists(&schema::policy_key(id))? {
-            self.find(24, format_args!("the policy of directory {id} is not listed"));
+            self.find(24, format_args!("the policy of directory {id} is missing from the policy index"));
         }
         let removed_until = row.removed_until.max(row.whole_since);
         for instant in [row.created_at, row.changed_at, removed_until, row.mtime_set_at] {
@@ -306,7 +312,7 @@ impl<'a> Checker<'a> {
     /// Checks SH-3 for an edge's target. `living` edges must not point to a file that is still being written.
     fn target(&mut self, what: &dyn std::fmt::Display, target: InodeId) -> Result<(), TableError> {
         if target.is_null() || target.kind().is_none() {
-            self.find(3, format_args!("{what} leads to {target}, which is not an inode"));
+            self.find(3, format_args!("{what} points to {target}, which is not an inode"));
             return Ok(());
         }
         if target.shard() != self.shard {
@@ -315,11 +321,11 @@ impl<'a> Checker<'a> {
         let key =
             if target.is_directory() { schema::directory_key(target) } else { schema::file_key(target) };
         match self.view.get(&key)? {
-            None => self.find(3, format_args!("{what} leads to {target}, which does not exist")),
+            None => self.find(3, format_args!("{what} points to {target}, which does not exist")),
             Some(row)
                 if target.is_file() && pb::FileRow::decode(row.clone()).is_ok_and(|row| row.nameless) =>
             {
-                self.find(3, format_args!("{what} leads to {target}, which is purged"));
+                self.find(3, format_args!("{what} points to {target}, which is purged"));
             }
             Some(_) => {}
         }
@@ -335,7 +341,7 @@ impl<'a> Checker<'a> {
         match self.try_get_row::<pb::DirectoryRow>(&schema::directory_key(directory))? {
             None => self.find(2, format_args!("{what}: the directory does not exist")),
             Some(parent) if parent.owner == 0 => {
-                self.find(4, format_args!("{what} lives in a removed directory"));
+                self.find(4, format_args!("{what} is a live entry in a removed directory"));
             }
             Some(_) => {}
         }
@@ -348,7 +354,12 @@ impl<'a> Checker<'a> {
         if row.placeholder && row.transaction == 0 {
             let file = self.try_get_row::<pb::FileRow>(&schema::file_key(InodeId(row.target)))?;
             if row.thinned || file.is_none() {
-                self.find(23, format_args!("{what} is a placeholder, but thinned or without a file here"));
+                self.find(
+                    23,
+                    format_args!(
+                        "{what} is a placeholder, but is marked as thinned or has no file on this shard"
+                    ),
+                );
             }
         }
         let transaction = row.transaction;
@@ -364,7 +375,7 @@ impl<'a> Checker<'a> {
         died_at: Time,
         value: Bytes,
     ) -> Result<(), TableError> {
-        let what = format!("'{}' in {directory}, dead at {}", name.escape_ascii(), died_at.0);
+        let what = format!("'{}' in {directory}, deleted at {}", name.escape_ascii(), died_at.0);
         let Some(row) = self.decode::<pb::DeadEdgeRow>(&what, value) else { return Ok(()) };
         self.name(directory, name);
         self.instant(&what, died_at.0);
@@ -487,10 +498,13 @@ impl<'a> Checker<'a> {
             (None, _) => {}
             (Some(_), Some(at)) => self.find(7, format_args!("file {file} has a gap or overlap at {at}")),
             (Some(sums), _) if end != sums.size => {
-                self.find(7, format_args!("file {file} has {} bytes, its spans have {end}", sums.size));
+                self.find(7, format_args!("file {file} has {} bytes, but its spans have {end}", sums.size));
             }
             (Some(&FileSums { crc: whole, .. }), _) if crc != whole => {
-                self.find(7, format_args!("file {file} has CRC {whole:#010x}, its spans have {crc:#010x}"));
+                self.find(
+                    7,
+                    format_args!("file {file} has CRC {whole:#010x}, but its spans have {crc:#010x}"),
+                );
             }
             _ => {}
         }
@@ -498,7 +512,9 @@ impl<'a> Checker<'a> {
             let row = self.try_get_row::<pb::BlockCountRow>(&schema::blocks_key(service, file))?;
             let counted = row.map_or(0, |row| row.blocks);
             if counted != count {
-                let what = format_args!("{count} blocks of file {file} on {service}, counted {counted}");
+                let what = format_args!(
+                    "{count} blocks of file {file} on {service}, but the recorded count is {counted}"
+                );
                 self.find(8, what);
             }
         }
@@ -555,7 +571,10 @@ impl<'a> Checker<'a> {
                     && span.crc == crc32fast::hash(&span.inline)
             };
             if !good {
-                self.find(7, format_args!("{what} does not hold its bytes"));
+                self.find(
+                    7,
+                    format_args!("{what} has contents that do not match its size, CRC or storage class"),
+                );
             }
             return;
         };
@@ -572,7 +591,7 @@ impl<'a> Checker<'a> {
         };
         let cells = |block: &pb::Block| block.cell_crcs.len() == blocks.stripes as usize;
         if !good || !blocks.blocks.iter().all(cells) || span.storage_class < 2 {
-            self.find(7, format_args!("{what}: its blocks do not match its shape"));
+            self.find(7, format_args!("{what}: its blocks do not match its layout"));
         }
         if block_index::count(&blocks.blocks).len() != there {
             self.find(19, format_args!("{what}: several of its blocks are on one block service"));
@@ -582,7 +601,7 @@ impl<'a> Checker<'a> {
         let above =
             blocks.blocks.iter().filter(made_here).find(|block| block.block & ((1 << 56) - 1) >= next);
         if let Some(block) = above {
-            self.find(9, format_args!("{what}: block {:#018x} is not below the counter", block.block));
+            self.find(9, format_args!("{what}: block {:#018x} is not below the block counter", block.block));
         }
     }
 
@@ -600,7 +619,7 @@ impl<'a> Checker<'a> {
         let prefix = schema::id_key(schema::PAST_ATTRIBUTES, inode.0);
         let all = self.view.page(&prefix, &schema::past_attributes_key(inode, until), PAST_ATTRIBUTES_MAX)?;
         if all.len() >= PAST_ATTRIBUTES_MAX {
-            self.find(20, format_args!("{what}: there are more than {PAST_ATTRIBUTES_MAX} before"));
+            self.find(20, format_args!("{what}: there are more than {PAST_ATTRIBUTES_MAX} earlier versions"));
         }
         Ok(())
     }
@@ -619,7 +638,10 @@ impl<'a> Checker<'a> {
     fn visit(&mut self, at: Time, directory: InodeId) -> Result<(), TableError> {
         let row = self.try_get_row::<pb::DirectoryRow>(&schema::directory_key(directory))?;
         if row.is_none_or(|row| row.visit != at.0) {
-            self.find(22, format_args!("directory {directory} does not record its visit at {}", at.0));
+            self.find(
+                22,
+                format_args!("directory {directory} does not record its collection scheduled for {}", at.0),
+            );
         }
         Ok(())
     }

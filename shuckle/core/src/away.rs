@@ -75,12 +75,12 @@ pub fn outlook(map: &pb::ClusterMapReply, disks: &[&pb::BlockServiceInfo]) -> Op
         pb::RepairHold::None | pb::RepairHold::NothingToRebuild => None,
         pb::RepairHold::TooMany => Some("too many disks are down"),
         pb::RepairHold::Manual if DestructiveWork::WriteOff.waits(map) => {
-            Some("the cluster waits for offline disks until `eggsctl gc run`")
+            Some("the cluster keeps waiting for offline disks until you run `eggsctl gc run`")
         }
         pb::RepairHold::Manual => Some("automatic removal of disks is turned off"),
     });
     if let Some(why) = why {
-        return Some(format!("repair begins only with `eggsctl disk remove`: {why}"));
+        return Some(format!("repair will not begin until you run `eggsctl disk remove`: {why}"));
     }
     let can_be_rebuilt = |outlook: &pb::RepairOutlook| outlook.hold() != pb::RepairHold::NothingToRebuild;
     if outlooks().next().is_some() && !outlooks().any(|outlook| can_be_rebuilt(&outlook)) {

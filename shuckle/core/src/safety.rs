@@ -107,7 +107,7 @@ impl Safety {
         let shared = shared.map(|devices| format!("{} disks share one device", devices.disks_max));
         let outcome = devices.outcome();
         let metadata = match (spare.metadata_hosts, devices.metadata_spare) {
-            (0, _) if outcome.is_none() || !devices.is_single => Some("the metadata has no replica to spare"),
+            (0, _) if outcome.is_none() || !devices.is_single => Some("the metadata has no spare replica"),
             (1.., 0) if outcome.is_none() => Some("replicas of the metadata share one device"),
             _ => None,
         };
@@ -210,7 +210,8 @@ pub(crate) fn shapes(map: &pb::ClusterMapReply) -> impl Iterator<Item = (&pb::Sh
 fn needed(map: &pb::ClusterMapReply) -> Vec<(String, u64)> {
     let names: BTreeSet<&str> = map.block_services.iter().map(|disk| &disk.failure_domain[..]).collect();
     let names: BTreeMap<u64, &str> = names.into_iter().map(|name| (domain_id(name), name)).collect();
-    let name = |domain: u64| (*names.get(&domain).unwrap_or(&"a domain that is gone")).to_owned();
+    let name =
+        |domain: u64| (*names.get(&domain).unwrap_or(&"a failure domain that no longer exists")).to_owned();
     let needed = map.spans.iter().flat_map(|spans| &spans.counts).flat_map(|counts| &counts.needed);
     let mut needed: Vec<(String, u64)> = needed.map(|needed| (name(needed.domain), needed.files)).collect();
     needed.sort_by(|a, b| (b.1, &a.0).cmp(&(a.1, &b.0)));

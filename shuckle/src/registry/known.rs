@@ -73,8 +73,8 @@ impl Registry {
             Ok(Ok(map)) => Ok(map),
             Ok(Err(_)) | Err(_) => {
                 let why = self.inner.shell.quorum.missing(GROUP).await;
-                let why = why.unwrap_or_else(|| "no replica of it leads".to_owned());
-                Err(pb::Error { message: format!("the registry cannot be asked: {why}"), ..error })
+                let why = why.unwrap_or_else(|| "none of its replicas is the leader".to_owned());
+                Err(pb::Error { message: format!("the registry is unavailable: {why}"), ..error })
             }
         }
     }

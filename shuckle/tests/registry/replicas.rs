@@ -114,7 +114,8 @@ async fn three_replicas_form_one_cluster_and_survive_losing_one() {
     eventually("the page says that there is no quorum", async || {
         let health = last.json("/api/v1/status").await["health"].clone();
         let text = health["reasons"][0]["text"].as_str().unwrap_or_default().to_owned();
-        health["state"] == "unavailable" && text.contains("no quorum: 1 of 3 replicas answer; missing hosts")
+        health["state"] == "unavailable"
+            && text.contains("no quorum: 1 of 3 replicas are responding; missing hosts")
     })
     .await;
     let known = last.json("/api/v1/cluster").await;
@@ -180,7 +181,7 @@ async fn peer_with_a_different_secret_gets_a_clear_error() {
     let error = stranger.ended().await;
     assert!(matches!(error, OpenError::OtherSecret(_)), "{error}");
     let line = error.to_string();
-    assert!(line.contains("is the secret file a copy") && !line.contains('\n'), "{line}");
+    assert!(line.contains("is the secret file the same as") && !line.contains('\n'), "{line}");
     first.stop().await;
     second.stop().await;
 }

@@ -312,7 +312,7 @@ async fn invalid_settings_are_refused_in_one_line() {
     let absent = directory.path().join("secret");
     let copy = Config { secret: SecretSource::File(absent.clone()), ..good(&["10.0.0.1:5000"]) };
     let refused = line(&Service::open(copy).await.unwrap_err());
-    assert!(refused.contains("every host of --peers needs a copy") && !absent.exists(), "{refused}");
+    assert!(refused.contains("every host in --peers needs a copy") && !absent.exists(), "{refused}");
     assert!(!path.exists(), "a refusal leaves no trace");
     let shuckle = Shuckle::open(Config { replicas: 3, ..good(&[]) }, listener).await.unwrap();
     shuckle.stop().await;

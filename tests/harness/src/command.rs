@@ -151,7 +151,7 @@ impl Outcome {
         self.stderr
             .lines()
             .filter(|line| !line.contains("no cluster answers at") && !line.ends_with(" so far"))
-            .filter(|line| !line.ends_with("the grant stays if you stop this command"))
+            .filter(|line| !line.ends_with("the grant remains if you stop this command"))
             .filter(|line| !line.contains(DISK_BYTES.0))
             .collect()
     }

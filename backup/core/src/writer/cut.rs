@@ -102,7 +102,7 @@ impl<P: BackupStorage> BackupWriter<P> {
                 return Ok(!pass.has_gaps);
             }
         }
-        Err(BackupError::Source("some groups do not commit their entries".to_owned()))
+        Err(BackupError::Source("some groups are not committing their log entries".to_owned()))
     }
 
     async fn read_registry(&mut self, source: &impl BackupSource) -> Result<(), BackupError> {

@@ -27,14 +27,14 @@ impl End {
     pub fn must_reach(self, before: End) -> Result<(), StorageError> {
         if self.sequence < before.sequence {
             return Err(StorageError::damaged(format!(
-                "it ends after write {} but write {} was acknowledged: records are damaged or cut off",
+                "it ends after write {} but write {} was acknowledged: records are damaged or truncated",
                 self.sequence, before.sequence
             )));
         }
         if self.moved < before.moved {
             let (file, bytes) = before.moved;
             return Err(StorageError::damaged(format!(
-                "file {file:016}.rewrite had {bytes} bytes: records are damaged or cut off"
+                "file {file:016}.rewrite had {bytes} bytes: records are damaged or truncated"
             )));
         }
         Ok(())

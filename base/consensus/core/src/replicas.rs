@@ -102,7 +102,7 @@ pub struct Proposal {
 pub enum ProposeError {
     #[error("no such group on this host")]
     UnknownGroup,
-    #[error("this host does not lead the group")]
+    #[error("this host is not the group's leader")]
     NotLeader,
     #[error("too many proposals are waiting")]
     Busy,

@@ -20,7 +20,7 @@ const ASK_MAX: Duration = Duration::from_secs(30);
 const ASK_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(crate) const NO_OTHER: &str =
-    "there is no other replica of its data, restore the cluster with `eggsctl restore`";
+    "there is no other replica of its data; restore the cluster with `eggsctl restore`";
 
 /// The decision about a store that has lost its data.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,7 +50,7 @@ pub(crate) async fn wait_for_other_replicas(
         Ok(joined) => joined.map_err(|error| error.to_string())?,
         Err(_) => {
             return Err(format!(
-                "shuckle at {} cannot be reached to ask whether other replicas have this store's data; start again when it is reachable, or, if it is lost for good, restore the cluster with `eggsctl restore`",
+                "shuckle at {} cannot be reached to check whether other replicas have this store's data; start again when it is reachable, or, if it is permanently lost, restore the cluster with `eggsctl restore`",
                 shuckle.join(", ")
             ));
         }
@@ -68,7 +68,7 @@ pub(crate) async fn wait_for_other_replicas(
         };
         if Instant::now() >= deadline {
             return Err(format!(
-                "the other replicas may not have this store's data: {why}; nothing was changed: start the other hosts, then this one again; if they are lost for good, restore the cluster with `eggsctl restore`"
+                "the other replicas may not have this store's data: {why}; nothing was changed: start the other hosts, then this one again; if they are permanently lost, restore the cluster with `eggsctl restore`"
             ));
         }
         tokio::time::sleep(ASK_INTERVAL).await;
@@ -121,9 +121,9 @@ fn judge(store: StoreId, first: &pb::ClusterMapReply, map: &pb::ClusterMapReply)
         info.map_or_else(|| format!("of store {}", StoreId(*id)), |info| info.host.clone())
     };
     let mut why = match waiting.len() {
-        1 => format!("{group} has no majority with a leader without this store"),
+        1 => format!("{group} has no quorum and leader without this store"),
         count => {
-            format!("{group} and {} more groups have no majority with a leader without this store", count - 1)
+            format!("{group} and {} more groups have no quorum and leader without this store", count - 1)
         }
     };
     if !missing.is_empty() {

@@ -81,8 +81,8 @@ impl Quorum {
         }
         let why = match self.voters(group, &self.map()).await[..] {
             [] => "no replicas of it are known here",
-            _ if self.handle.unchecked() > 0 => "this host is checking its replicas after a start",
-            _ => "enough replicas answer, but none leads yet",
+            _ if self.handle.unchecked() > 0 => "this host is checking its replicas after startup",
+            _ => "enough replicas are responding, but no leader has been elected yet",
         };
         Some(why.to_owned())
     }
@@ -103,7 +103,7 @@ impl Quorum {
             let hosts: Vec<String> = missing.iter().map(|&store| host(&map, store)).collect();
             let count = voters.len();
             let hosts = hosts.join(", ");
-            Some(format!("no quorum: {answering} of {count} replicas answer; missing hosts {hosts}"))
+            Some(format!("no quorum: {answering} of {count} replicas are responding; missing hosts {hosts}"))
         })
     }
 

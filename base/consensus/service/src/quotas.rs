@@ -156,9 +156,7 @@ impl Quotas {
         let counts = (op.directories.len(), op.measures.len());
         let answer = registry.take_credit(pb::TakeCredit { now: self.clock.now().0, ..op }).await?;
         let is_whole = (answer.above.len(), answer.measured.len()) == counts;
-        is_whole
-            .then_some(answer)
-            .ok_or_else(|| "the registry's answer about quotas is incomplete".to_owned())
+        is_whole.then_some(answer).ok_or_else(|| "the registry's reply about quotas is incomplete".to_owned())
     }
 
     /// Returns the time at which `write` first arrived, which is the current time unless it is a retry.

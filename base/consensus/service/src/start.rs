@@ -22,7 +22,7 @@ pub enum StartError {
     Join(#[from] JoinError),
     #[error(transparent)]
     Registry(#[from] RegistryCallError),
-    #[error("no entropy from the system: {0}")]
+    #[error("cannot get random bytes from the system: {0}")]
     Entropy(String),
     #[error("the replicas of {name} stopped: {why}")]
     Failed { name: &'static str, why: String },

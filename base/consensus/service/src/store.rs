@@ -231,11 +231,11 @@ impl Store {
     /// Checks the store's health, and returns the reason as an error if it is unhealthy.
     pub fn health(&self) -> Result<(), String> {
         if self.cluster.get().is_none() {
-            return Err("not joined a cluster yet".to_owned());
+            return Err("has not joined a cluster yet".to_owned());
         }
         let unchecked = self.handle.unchecked();
         if unchecked > 0 {
-            return Err(format!("checking its replicas after a start: {unchecked} left"));
+            return Err(format!("checking its replicas after startup: {unchecked} left"));
         }
         clock_problem(self.handle.clock_offset()).map_or(Ok(()), Err)
     }
@@ -394,7 +394,7 @@ impl Store {
         drop(last);
         let clock_offset = self.handle.clock_offset();
         let full = self.handle.is_almost_full();
-        let no_room = || full.then(|| "the disk with its data is almost full".to_owned());
+        let no_room = || full.then(|| "the disk that holds its data is almost full".to_owned());
         Op::RegisterStore(pb::RegisterStore {
             id: self.handle.store().0,
             kind: self.kind as i32,
@@ -436,7 +436,7 @@ impl Store {
             }
         };
         if tokio::time::timeout(HAND_OVER_MAX, handed_over).await.is_err() {
-            tracing::warn!("not all groups led here could be handed over");
+            tracing::warn!("could not transfer leadership of all groups to other hosts");
         }
     }
 }
@@ -458,7 +458,7 @@ fn clock_problem(offset_ns: i64) -> Option<String> {
         return None;
     }
     let side = if offset_ns > 0 { "ahead of" } else { "behind" };
-    Some(format!("its clock is {} ms {side} the other hosts', so it does not lead", off.as_millis()))
+    Some(format!("its clock is {} ms {side} the other hosts', so it will not act as leader", off.as_millis()))
 }
 
 /// Returns a progress marker for the locally led groups whose members differ from the wanted members or from

@@ -69,7 +69,7 @@ fn compare(
         next = layout.bounds.upper;
     }
     if hash != applied.hash {
-        return Err(stored.failed(format_args!("they have hash {hash}, not {}", applied.hash)));
+        return Err(stored.failed(format_args!("the rows have hash {hash}, not {}", applied.hash)));
     }
     stored.page_bytes.store(page_bytes, Relaxed);
     Ok(())

@@ -115,7 +115,7 @@ impl Database {
                 if is_refusal(&error.to_string()) || self.common.is_closing() {
                     return Err(error);
                 }
-                tracing::warn!(%error, "a part of the state cannot be used: putting it aside and rebuilding its groups");
+                tracing::warn!(%error, "part of the state cannot be used: moving it aside and rebuilding its groups");
                 state_files::put_aside(&self.common.space, &self.directory)?;
                 self.open_and_verify()
             })?;
@@ -234,7 +234,7 @@ impl Database {
         for (count, entry) in from.iter().enumerate() {
             self.common.ensure_not_closing()?;
             if count.is_multiple_of(ENTRIES_PER_SPACE_CHECK) && !self.common.space.check().has_room(0, true) {
-                return Err(self.failed("no room for a copy"));
+                return Err(self.failed("not enough free space for a copy"));
             }
             let (key, value) = entry.map_err(|error| self.failed(error))?;
             if let Err(error) = into.insert(key, value) {

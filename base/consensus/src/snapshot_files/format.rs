@@ -74,7 +74,7 @@ pub(super) fn read_meta(path: &Path, file: &File) -> Result<SnapshotMeta, Storag
         let footer = rest.get(rest.len().checked_sub(u32::from_le_bytes(*length) as usize)?..)?;
         (crc32fast::hash(footer) == u32::from_le_bytes(*crc)).then(|| decode_footer(footer))?
     })();
-    meta.ok_or_else(|| damaged(path, "wrong checksum of the footer"))
+    meta.ok_or_else(|| damaged(path, "the footer has a wrong checksum"))
 }
 
 fn check_version(path: &Path, header: &[u8; 16]) -> Result<(), StorageError> {
@@ -85,7 +85,7 @@ fn check_version(path: &Path, header: &[u8; 16]) -> Result<(), StorageError> {
     if version != VERSION {
         let path = path.display();
         return Err(StorageError::new(format!(
-            "{path}: a snapshot of version {version}, this build reads version {VERSION}"
+            "{path}: the snapshot has format version {version}, but this build reads version {VERSION}"
         )));
     }
     Ok(())
@@ -125,7 +125,7 @@ pub(super) fn read_page(
     let mut page = Vec::new();
     reader.take(u64::from(length)).read_to_end(&mut page).map_err(io_error)?;
     if page.len() != length as usize || crc32fast::hash(&page) != crc {
-        return Err(damaged(path, "wrong checksum of a page"));
+        return Err(damaged(path, "a page has a wrong checksum"));
     }
     Ok(Some((Bytes::from(page), at + 8 + u64::from(length))))
 }
@@ -183,7 +183,7 @@ pub(super) fn read_pages(
         let mut page = Vec::new();
         (&mut reader).take(u64::from(length)).read_to_end(&mut page).map_err(io_error)?;
         if page.len() != length as usize || crc32fast::hash(&page) != crc {
-            return Err(damaged(path, "wrong checksum of a page"));
+            return Err(damaged(path, "a page has a wrong checksum"));
         }
         each(Bytes::from(page))?;
         at += 8 + u64::from(length);

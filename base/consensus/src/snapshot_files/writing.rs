@@ -68,7 +68,7 @@ impl SnapshotWriter {
         self.row_bytes += rows.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum::<u64>();
         let more = (self.unwritten.len() + page.len()) as u64;
         if !self.space.check().has_room(more, self.row_bytes <= self.freeing_bytes) {
-            return Err(StorageError::new("no room for a snapshot"));
+            return Err(StorageError::new("not enough free space for a snapshot"));
         }
         let length =
             u32::try_from(page.len()).map_err(|_| StorageError::new("a page of a snapshot is too long"))?;
@@ -136,7 +136,7 @@ impl SnapshotsInProgress {
         let theirs = Arc::clone(&cancelled);
         MAINTENANCE.run(move || {
             let write = std::panic::AssertUnwindSafe(|| write(taking, writer, &theirs));
-            let panicked = |_| Err(StorageError::new("the worker of a snapshot has panicked"));
+            let panicked = |_| Err(StorageError::new("a snapshot worker thread panicked"));
             let written = std::panic::catch_unwind(write).unwrap_or_else(panicked);
             let _ = reporter.send((theirs, (group, written)));
             wake();

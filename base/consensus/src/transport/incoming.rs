@@ -157,7 +157,7 @@ impl PeerHandler {
         let shared = &self.store.shared;
         if greeting.version != PROTOCOL_VERSION {
             return Err(refused(format!(
-                "the peer speaks version {} of the protocol, this host version {PROTOCOL_VERSION}",
+                "the peer uses protocol version {}, but this host uses version {PROTOCOL_VERSION}",
                 greeting.version
             )));
         }
@@ -185,7 +185,7 @@ impl PeerHandler {
             && let Some(known) = shared.elsewhere(from, &greeting.address)
         {
             return Err(refused(format!(
-                "the peer says that it is at {}, and was at {known} a moment ago: it has moved, or is a copy of a data directory",
+                "the peer reports its address as {}, but was at {known} a moment ago: it has moved, or is running from a copy of a data directory",
                 greeting.address
             )));
         }

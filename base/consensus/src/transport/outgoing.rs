@@ -167,7 +167,7 @@ impl PeerSender {
             why = joined.secret.trust().plain_ends(), if is_plain => return why.to_string(),
             farewell = &mut farewell => return match farewell {
                 Ok(Some(farewell)) => farewell,
-                Ok(None) => "the peer ended the stream".to_owned(),
+                Ok(None) => "the peer closed the stream".to_owned(),
                 Err(error) => error.to_string(),
             },
             error = write => error,

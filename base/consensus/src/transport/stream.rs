@@ -96,7 +96,7 @@ impl Intake {
     /// Converts the error from an invalid frame or a broken connection. Logs a warning for an invalid frame.
     fn damaged(&self, error: io::Error) -> StreamCloseReason {
         if error.kind() == io::ErrorKind::InvalidData {
-            tracing::warn!(host = self.shared.name, from = %self.from, %error, "ended the stream of a peer");
+            tracing::warn!(host = self.shared.name, from = %self.from, %error, "closed a peer's stream");
         }
         error.into()
     }
@@ -108,7 +108,7 @@ impl Intake {
         self.bytes.increment(bytes as u64);
         let decoded = peer_codec::decode_batch(self.from, self.shared.store, batch);
         let batch = decoded.map_err(|error| {
-            tracing::warn!(host = self.shared.name, from = %self.from, %error, "ended the stream of a peer");
+            tracing::warn!(host = self.shared.name, from = %self.from, %error, "closed a peer's stream");
             refused(error.to_string())
         })?;
         for (_, message) in &batch.messages {

@@ -68,11 +68,10 @@ pub enum JoinError {
     Call(#[from] RegistryCallError),
     /// The daemon's data belongs to another cluster.
     #[error(
-        "shuckle at {address} serves cluster {theirs}, but the data here belongs to cluster {ours}: \
-             give the right --shuckle, or other data"
+        "shuckle at {address} serves cluster {theirs}, but the data here belongs to cluster {ours}: correct --shuckle, or use other data directories"
     )]
     AnotherCluster { address: String, theirs: ClusterId, ours: ClusterId },
-    #[error("no address of shuckle was given")]
+    #[error("no shuckle address was given")]
     NoAddress,
     #[error("stopped while waiting for shuckle at {address}")]
     Stopped { address: String },

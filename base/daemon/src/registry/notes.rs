@@ -47,7 +47,9 @@ impl Registry {
         caller: &Caller,
         request: BoxFuture<'static, (T, Vec<pb::NoteChange>)>,
     ) -> Result<T, &'static str> {
-        let place = UNRECORDED.try_acquire().map_err(|_| "too many changes wait for the audit log")?;
+        let place = UNRECORDED
+            .try_acquire()
+            .map_err(|_| "too many changes are waiting to be written to the audit log")?;
         let registry = self.clone();
         let user = caller.name().to_string();
         let is_by_grant = !caller.may(Needs::ADMIN, false);
@@ -65,7 +67,7 @@ impl Registry {
                 Err(_) => sending.await,
             };
             if sent != Ok(true) {
-                tracing::warn!(user, "the registry's audit log lacks a change");
+                tracing::warn!(user, "a change could not be recorded in the registry's audit log");
             }
             drop(place);
         });

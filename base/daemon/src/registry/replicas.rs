@@ -145,7 +145,7 @@ impl ShuckleReplicas {
     fn about_secret(&self) -> String {
         match &self.secret {
             None => "a cluster secret is required: --secret-file".to_owned(),
-            Some(secret) => format!("{secret} is not this cluster's"),
+            Some(secret) => format!("{secret} does not belong to this cluster"),
         }
     }
 
@@ -232,7 +232,7 @@ impl ShuckleReplicas {
 }
 
 fn timed_out(address: &str, timeout: Duration) -> RegistryCallError {
-    let reason = format!("no answer within {} s", timeout.as_secs());
+    let reason = format!("no response within {} s", timeout.as_secs());
     RegistryCallError::Unreachable { address: address.to_owned(), reason }
 }
 
@@ -303,7 +303,7 @@ async fn call(
     let unreachable = |reason: String| RegistryCallError::Unreachable { address: address.to_owned(), reason };
     let request = pb::RegistryRequest { header: Some(header), op: Some(op) };
     let reply = client.call(request).await.map_err(|status| match status.code() {
-        tonic::Code::Unimplemented => unexpected_reply(address, "it is not a shuckle"),
+        tonic::Code::Unimplemented => unexpected_reply(address, "it is not a shuckle service"),
         // A closed cluster replies `Unauthenticated` to a process that presents no pass.
         code if code == tonic::Code::Unauthenticated || has_other_secret(&status) => {
             let error = pb::Error { message: reason(&status), ..RegistryError::Unauthorized.bare() };

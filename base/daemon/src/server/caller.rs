@@ -67,10 +67,9 @@ const STRANGER_REQUESTS_MAX: usize = 8;
 pub const MUST_ENCRYPT: &str = "this cluster is closed: other hosts must encrypt their connections";
 const NO_PAGES: &str =
     "this cluster is closed: `eggsctl dashboard` prints a link that logs a browser in over https";
-const NO_PASS: &str =
-    "this cluster is closed, and the request has no valid pass: log in, or ask whoever runs the cluster";
-const TOO_MANY: &str = "too many requests at a time without a valid pass";
-const OTHER_NAME: &str = "this cluster is closed, and the request has no valid pass. The local user who runs the cluster needs none, but must connect to localhost, an IP address, or the advertised name, and use no proxy";
+const NO_PASS: &str = "this cluster is closed, and the request has no valid pass: log in, or contact the cluster's administrator";
+const TOO_MANY: &str = "too many concurrent requests without a valid pass";
+const OTHER_NAME: &str = "this cluster is closed, and the request has no valid pass. The local user who runs the cluster does not need one, but must connect to localhost, an IP address, or the advertised name, without a proxy";
 
 /// Returns the caller that sent a request. The result is `Caller::Anybody` in an open cluster, and for a
 /// request that did not arrive through a port.

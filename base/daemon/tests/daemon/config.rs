@@ -225,7 +225,7 @@ fn invalid_setting_gives_one_line_error_naming_its_source() {
         ),
         (Case { file: REQUIRED, arguments: &["--shuckle", "x"], ..EMPTY }, "HOST:PORT is expected"),
         (Case { file: REQUIRED, arguments: &["--shuckle", "a:1,x"], ..EMPTY }, "HOST:PORT is expected"),
-        (Case { file: REQUIRED, arguments: &["--host", "a b"], ..EMPTY }, "without spaces and commas"),
+        (Case { file: REQUIRED, arguments: &["--host", "a b"], ..EMPTY }, "without spaces or commas"),
         (Case { file: REQUIRED, arguments: &["--snapshot-rate", "0"], ..EMPTY }, "0 is not in 1.."),
     ];
     for (case, expected) in table {

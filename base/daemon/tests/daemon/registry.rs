@@ -241,7 +241,7 @@ async fn wrong_secret_is_fatal_in_a_closed_cluster() {
     fake.is_closed.store(true, Ordering::SeqCst);
     let stranger = Registry::join(&address, Some(Secret::from_bytes([2; 32])), None, &stop).await.unwrap();
     let error = stranger.heartbeat(|| async { report() }, || {}, stop.clone()).await.unwrap_err();
-    assert!(error.is_fatal() && error.to_string().ends_with("is not this cluster's"), "{error}");
+    assert!(error.is_fatal() && error.to_string().ends_with("does not belong to this cluster"), "{error}");
     stop.cancel();
 }
 

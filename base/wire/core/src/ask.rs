@@ -332,7 +332,7 @@ fn note(said: &mut BTreeMap<Arc<str>, String>, address: &Arc<str>, words: String
 
 /// Returns the description of a replica that has not replied for `waited`.
 pub fn silent(waited: Duration) -> String {
-    format!("no answer for {:.1} s", waited.as_secs_f64())
+    format!("no response for {:.1} s", waited.as_secs_f64())
 }
 
 /// Strips control characters from a peer's message and truncates it to fit on one line.

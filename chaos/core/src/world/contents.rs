@@ -78,7 +78,7 @@ impl World {
         let Some(overwritten) = overwritten else {
             self.past.reveal(subject, self.clients());
             return self.remark(
-                "the former bytes cannot be kept: the changes of this file are visible early".to_owned(),
+                "the previous contents cannot be kept: changes to this file become visible early".to_owned(),
             );
         };
         let delay = self.time(call, call.file, RandomDrawPurpose::Delay, self.write_delay(call));

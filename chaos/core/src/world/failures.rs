@@ -73,7 +73,7 @@ impl World {
     /// Whether the error of this call is held back until its file is closed or synced. NFS writes in the
     /// background.
     pub fn defers_error(&mut self, call: &Call<'_>) -> bool {
-        let text = "succeeds, and its error comes at the next close or fsync".to_owned();
+        let text = "succeeds, but its error is reported at the next close or fsync".to_owned();
         call.op == Op::Write
             && self.preset(call).is_nfs()
             && self.explain(call, "deferred", call.file.0, text)
@@ -97,7 +97,7 @@ impl World {
             call.now.saturating_sub(at).as_millis()
         );
         if reach != Reach::Handle && self.drop_former_names(call) {
-            self.remark(format!("{text} (the kernel looks a path up once more)"));
+            self.remark(format!("{text} (the kernel retries the path lookup)"));
             return true;
         }
         is_nfs && self.explain(call, "gone", file.0, text)

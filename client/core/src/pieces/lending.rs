@@ -30,7 +30,7 @@ pub enum LendingStep {
 
 /// Error returned when a file that the writer specified as a source has been purged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a file whose bytes it shares no longer exists")]
+#[error("a file that it shares data with no longer exists")]
 pub struct LenderGone;
 
 /// State machine that publishes a plan whose copies have been made.

@@ -48,7 +48,7 @@ fn shortened() -> Command {
     // `up` gets its own copies of the shared options, so that they are hidden only there.
     let shared: Vec<Arg> = root.get_arguments().cloned().collect();
     root.help_template(template).mut_subcommand("up", |up| {
-        up.args(shared).mut_args(hide_unless_first).after_help("`eggsctl up --help` has all options.")
+        up.args(shared).mut_args(hide_unless_first).after_help("`eggsctl up --help` lists all options.")
     })
 }
 

@@ -126,14 +126,14 @@ impl BackupAdd {
         client.add_backup_bucket(bucket.id, keep).await?;
         if !bucket.others.is_empty() {
             context.out.remark(format_args!(
-                "warning: {} may get some of the copies, and a restore then needs that, too; `eggsctl disk drain` empties a bucket",
+                "warning: some of the copies may be stored in {}, which a restore would then also need; `eggsctl disk drain` empties a bucket",
                 bucket.others.join(", ")
             ));
         }
         let mut words = format!("{address} keeps each backup for {}", duration(keep.as_secs()));
         if !bucket.is_place {
             words.push_str(
-                ". The contents of all files are copied there now; `eggsctl backup now` waits for that",
+                ". The contents of all files are now being copied there; `eggsctl backup now` waits until that is finished",
             );
         }
         report(context, client, self.common.json, &words).await
@@ -143,8 +143,7 @@ impl BackupAdd {
         let refused = |why: &str| Err(CommandFailure::refused(&self.bucket, why));
         if !bucket.is_encrypted && !self.plain {
             return refused(
-                "it is not encrypted, so whoever can read it would get all names and contents: serve a new prefix with \
-                 EGGS_BUCKET_KEY set, or give --plain",
+                "it is not encrypted, so anyone who can read it would see all file names and contents: serve a new prefix with EGGS_BUCKET_KEY set, or use --plain",
             );
         }
         if !bucket.is_encrypted || self.yes {
@@ -176,7 +175,7 @@ impl BackupRm {
             ));
         }
         client.remove_backup_bucket().await?;
-        report(context, client, self.common.json, "no bucket has backups any more").await
+        report(context, client, self.common.json, "backups are no longer stored in a bucket").await
     }
 
     async fn is_confirmed(&self) -> Outcome<bool> {
@@ -205,7 +204,8 @@ async fn report(context: &CommandContext, client: &Client, json: JsonFlag, words
 }
 
 fn print(context: &CommandContext, map: &pb::ClusterMapReply, json: JsonFlag) -> Outcome {
-    let not_yet = || CommandFailure::refused("", "there are no backups until all hosts are upgraded");
+    let not_yet =
+        || CommandFailure::refused("", "backups are not available until all hosts have been upgraded");
     let backups = Backups::of(map).ok_or_else(not_yet)?;
     if json.json { context.out.json(&backups) } else { context.out.line(text(&backups, &TimeZone::system())) }
 }

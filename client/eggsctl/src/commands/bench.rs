@@ -87,7 +87,7 @@ impl BenchArgs {
             context.out.remark(format_args!("this build is {notice}"));
         }
         if columns.iter().any(|(_, bench)| bench.stays_deleted) {
-            context.out.remark("the files are deleted, and take space for as long as the policy `keep` says");
+            context.out.remark("the files were deleted, but use space until the `keep` policy releases them");
         }
         Ok(())
     }

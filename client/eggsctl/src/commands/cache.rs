@@ -137,7 +137,7 @@ impl CacheLocationArgs {
                 "cache": if flash { "all" } else { "slow" },
             }));
         }
-        let why = if capacity == limit { "" } else { ", which leaves a tenth of its disk free" };
+        let why = if capacity == limit { "" } else { ", reduced to leave a tenth of its disk free" };
         let which = if flash { "all contents" } else { "contents that are not on flash" };
         context.out.line(format_args!(
             "{}: {} of {}{why}",

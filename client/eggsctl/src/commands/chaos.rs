@@ -90,7 +90,7 @@ impl ChaosUmountArgs {
             }
             None if self.mountpoints.is_empty() => {
                 return Err(CommandFailure::Usage(
-                    "nothing to unmount: give --mount MOUNTPOINT or --mount-base DIR".to_owned(),
+                    "nothing to unmount: specify --mount MOUNTPOINT or --mount-base DIR".to_owned(),
                 ));
             }
             None => {}

@@ -55,5 +55,7 @@ fn id(database: &str, what: &str, typed: &str) -> Result<u32, String> {
     };
     // chown(2) treats the highest number as "unchanged".
     let id = typed.parse().ok().or_else(named).filter(|&id| id != u32::MAX);
-    id.ok_or_else(|| format!("this host knows no {what} '{typed}'; use a number below {}", u32::MAX))
+    id.ok_or_else(|| {
+        format!("there is no {what} '{typed}' on this host; use a numeric id below {}", u32::MAX)
+    })
 }

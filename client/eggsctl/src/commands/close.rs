@@ -60,7 +60,7 @@ impl CloseArgs {
         if !unreachable.is_empty() {
             let names = unreachable.into_iter().collect::<Vec<_>>().join(", ");
             context.out.line(format_args!(
-                "unreachable now, and open to everybody until they reach the registry again: {names}"
+                "currently unreachable, and open to everybody until they reconnect to the registry: {names}"
             ))?;
         }
         if is_of_earlier_version(&map) {

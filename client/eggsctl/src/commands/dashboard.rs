@@ -57,7 +57,7 @@ impl DashboardCommandArgs {
         context.out.flush()?;
         context.out.remark(match &link.user {
             Some(user) => format!(
-                "this link logs one browser in as {user} ({}), within {} min",
+                "this link logs in one browser as {user} ({}), and expires in {} min",
                 link.role,
                 link.seconds / 60
             ),

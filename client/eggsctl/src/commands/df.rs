@@ -110,9 +110,7 @@ impl DfArgs {
             warn(&remark);
         }
         if root.is_none() {
-            warn(
-                "the totals of files are left out: a shard does not answer, or they are still being counted",
-            );
+            warn("the file totals are omitted: a shard does not respond, or they are still being counted");
         }
         if self.json.json {
             out.json(&JsonDf {
@@ -159,17 +157,20 @@ fn history_line(usage: &Usage, freed_by: Option<Time>, now: Time) -> String {
     let files = count(usage.past_files, "deleted file or old version", "deleted files and old versions");
     let snapshots = match usage.snapshot_bytes {
         0 => String::new(),
-        bytes => format!(", {} of it only for snapshots", size(bytes)),
+        bytes => format!(", {} of it kept only by snapshots", size(bytes)),
     };
     let when = match freed_by {
         None => "the policy of / keeps it forever".to_owned(),
         Some(at) if at > now => {
             format!("the policy of / frees it by {}", times::local(at, &TimeZone::system()))
         }
-        Some(_) => "it is freed soon".to_owned(),
+        Some(_) => "it will be freed soon".to_owned(),
     };
-    let unless =
-        if freed_by.is_some() { ", unless a snapshot or a policy below keeps it longer" } else { "" };
+    let unless = if freed_by.is_some() {
+        ", unless a snapshot or a subdirectory's policy keeps it longer"
+    } else {
+        ""
+    };
     format!("{} in {files}{snapshots}; {when}{unless}", size(usage.past_bytes))
 }
 
@@ -204,7 +205,9 @@ fn block_limit_line(disks: &[BlockServiceInfo]) -> Option<String> {
     let blocks = disk.blocks;
     let limit = disk.blocks_max;
     let id = BlockServiceId(disk.id);
-    Some(format!("\nlimit of blocks: {blocks} of {limit} are used on {id}, the disk that is nearest to it"))
+    Some(format!(
+        "\nblock limit: {blocks} of {limit} are used on {id}, the disk that is closest to its limit"
+    ))
 }
 
 #[cfg(test)]

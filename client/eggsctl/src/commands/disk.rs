@@ -189,9 +189,9 @@ impl DiskArgs {
                 change(context, tables::setup(context).replacing_disk(&old, new, !yes).await?, dry_run)
                     .await?;
                 context.out.line(if dry_run {
-                    "would empty the old disk, and take it off the list"
+                    "would empty the old disk, and remove it from the disk list"
                 } else {
-                    "the old disk is off the list, and can be taken out"
+                    "the old disk was removed from the disk list, and can be unplugged"
                 })
             }
             DiskCommand::Drain { chosen, undo: true, .. } => {
@@ -225,7 +225,9 @@ impl DiskArgs {
                 let set = all(&set);
                 let clear = all(&clear);
                 if set | clear == 0 {
-                    return Err(CommandFailure::Usage("nothing to change: give --set or --clear".to_owned()));
+                    return Err(CommandFailure::Usage(
+                        "nothing to change: specify --set or --clear".to_owned(),
+                    ));
                 }
                 if set & clear != 0 {
                     return Err(CommandFailure::Usage("a flag cannot be both set and cleared".to_owned()));

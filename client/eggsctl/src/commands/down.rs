@@ -44,7 +44,11 @@ impl DownArgs {
         let Some(named) = context.global.named().filter(|_| !typed) else { return Ok(data) };
         let other = match Running::find(&data) {
             Ok(Some(running)) => {
-                format!("; process {} runs another one in {}: --data stops that", running.pid, data.display())
+                format!(
+                    "; process {} runs another cluster in {}: use --data to stop that one",
+                    running.pid,
+                    data.display()
+                )
             }
             _ => String::new(),
         };
@@ -57,7 +61,7 @@ impl DownArgs {
             // EGGS_DATA and EGGS_SHUCKLE name two clusters, so one of them is probably left over.
             Ok(Some(found)) if self.data.is_some() && !is_same(&found, &data) => {
                 let reason = format!(
-                    "this cluster has its data in {}, and EGGS_DATA names {}: choose the one to stop with --data",
+                    "this cluster's data is in {}, but EGGS_DATA is set to {}: choose which one to stop with --data",
                     found.display(),
                     data.display()
                 );

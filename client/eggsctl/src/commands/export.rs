@@ -115,13 +115,13 @@ fn row(export: eggs_client::Export) -> [String; 4] {
 
 fn left_out_lines(export: &eggs_client::Export) -> Vec<String> {
     let kinds = [
-        ("paths that cannot be keys", &export.names_left_out),
+        ("paths that are not valid object keys", &export.names_left_out),
         ("links and special files", &export.links_left_out),
         ("some attributes of these paths", &export.attributes_left_out),
     ];
     let mut lines = Vec::new();
     for (kind, left_out) in kinds.into_iter().filter(|(_, left_out)| left_out.count > 0) {
-        lines.push(format!("\n{kind}, left out of {} ({}):", export.bucket, left_out.count));
+        lines.push(format!("\n{kind}, not exported to {} ({}):", export.bucket, left_out.count));
         lines.extend(
             left_out.paths.iter().map(|path| format!("  {}{path}", export.path.trim_end_matches('/'))),
         );

@@ -112,7 +112,7 @@ fn summary(report: &FsckReport) -> String {
         findings => count(findings as u64, "finding", "findings"),
     };
     format!(
-        "{verdict}: {} shards, {} rows, {} ({} reached from the root, {} that no entry leads to), {}, {}",
+        "{verdict}: {} shards, {} rows, {} ({} reached from the root, {} without a directory entry), {}, {}",
         report.shards_checked,
         report.rows,
         count(report.directories, "directory", "directories"),

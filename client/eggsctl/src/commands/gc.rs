@@ -14,7 +14,7 @@ use crate::output::{JsonPath, Out, count, json_time, size};
 use crate::tables::{collection_line, more_old_policies};
 
 /// Advice that is printed when the cluster is full.
-pub const ADVICE: &str = "deleted files take space until garbage collection (`eggsctl gc status`); `eggsctl purge` removes them immediately";
+pub const ADVICE: &str = "deleted files use space until garbage collection (`eggsctl gc status`); `eggsctl purge` removes them immediately";
 
 /// Show and control garbage collection, which frees the space of deleted files
 ///

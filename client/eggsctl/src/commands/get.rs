@@ -97,7 +97,7 @@ impl GetArgs {
     pub async fn run(self, context: &CommandContext) -> Outcome {
         if self.destination.as_os_str() == "-" {
             let words =
-                "get writes files: `eggsctl cat` writes to standard output, ./- is a file of that name";
+                "get only writes to files: use `eggsctl cat` for standard output, or ./- for a file named -";
             return Err(CommandFailure::Usage(words.to_owned()));
         }
         check_local(&self.destination)?;

@@ -52,9 +52,10 @@ impl GrantArgs {
         let grant = grant.map_err(|error| or_group(error.into(), &self.user))?;
         // The grant already exists, so an error from this query is ignored.
         if let Ok(Some(wider)) = client.wider_right(&self.user, &self.path, Some(grant.role)).await {
-            context
-                .out
-                .remark(format_args!("{} is already {wider}, which allows more: grants only add", self.user));
+            context.out.remark(format_args!(
+                "{} is already {wider}, which allows more: a grant can only add permissions",
+                self.user
+            ));
         }
         let grant =
             if grant.is_ready || self.no_wait { grant } else { self.wait(client, grant.directory).await? };
@@ -76,8 +77,9 @@ impl GrantArgs {
             pause = PAUSE_MAX.min(2 * pause);
             let grants = client.grants(Some(&self.user)).await?;
             let grant = grants.into_iter().find(|grant| grant.directory == directory);
-            let grant = grant
-                .ok_or_else(|| CommandFailure::refused(&self.path, "the grant was revoked meanwhile"))?;
+            let grant = grant.ok_or_else(|| {
+                CommandFailure::refused(&self.path, "the grant was revoked in the meantime")
+            })?;
             if grant.is_ready {
                 return Ok(grant);
             }
@@ -87,7 +89,7 @@ impl GrantArgs {
                 let path = &self.path;
                 let seconds = began.elapsed().as_secs();
                 let text =
-                    format!("{what} {path}, for {seconds} s now; the grant stays if you stop this command");
+                    format!("{what} {path} ({seconds} s so far); the grant remains if you stop this command");
                 line.get_or_insert_with(ProgressLine::start).say(&text);
             }
         }

@@ -121,7 +121,7 @@ impl KeyArgs {
 
 async fn key(context: &CommandContext, path: &ClusterPath, number: Option<u64>) -> Outcome<eggs_client::Key> {
     if path.means_directory() {
-        return Err(CommandFailure::Usage(format!("{path}: the path of a key does not end with /")));
+        return Err(CommandFailure::Usage(format!("{path}: a key's path must not end with /")));
     }
     let client = context.client().await?;
     let key = match client.key(path.as_bytes()).await {

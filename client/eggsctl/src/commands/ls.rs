@@ -23,9 +23,7 @@ use crate::output::{
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("past").args(["dead", "deleted"]).multiple(true))]
 #[command(disable_help_flag = true, after_help = format!(
-    "Times are {}.\n--dead -l prints since when each name is gone, when it was created, and whether it was deleted \
-     (`eggsctl undelete` restores it) or moved (away, or undeleted since). A terminal gets a heading, local times, sizes and the \
-     login that did it; other output has exact times and the inode, and --json has all. One name may be listed many times.",
+    "Times are {}.\n--dead -l prints when each name was removed, when it was created, and whether it was deleted (`eggsctl undelete` restores it) or moved (elsewhere, or undeleted since). On a terminal it shows a heading, local times, sizes and the login that removed it; other output shows exact times and the inode, and --json includes everything. One name may be listed many times.",
     times::FORMS
 ))]
 pub struct LsArgs {

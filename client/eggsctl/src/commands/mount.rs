@@ -374,8 +374,9 @@ impl MountArgs {
     /// Redirects this process's logs to the log file that all mounts share, and returns its path.
     fn begin_log(&self, context: &CommandContext) -> Outcome<PathBuf> {
         let path = self.log.clone().or_else(eggs_mount::default_log);
-        let path = path
-            .ok_or_else(|| CommandFailure::Usage("HOME is not set; name a log file with --log".to_owned()))?;
+        let path = path.ok_or_else(|| {
+            CommandFailure::Usage("HOME is not set; specify a log file with --log".to_owned())
+        })?;
         // If the mountpoint no longer exists, the child reports the error.
         let mountpoint = eggs_mount::full(&self.mountpoint).unwrap_or_else(|_| self.mountpoint.clone());
         eggs_mount::outside_mounts(&path, &mountpoint).about(path.display())?;

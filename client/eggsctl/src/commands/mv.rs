@@ -68,7 +68,7 @@ async fn exchange(
     destination: &ClusterPath,
 ) -> Outcome {
     let [source] = sources else {
-        return Err(CommandFailure::Usage("--exchange takes two paths".to_owned()));
+        return Err(CommandFailure::Usage("--exchange requires exactly two paths".to_owned()));
     };
     if source == destination {
         return Err(CommandFailure::refused(source, "source and destination are the same file"));

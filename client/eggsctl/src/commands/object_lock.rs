@@ -17,7 +17,7 @@ use crate::output::{JsonPath, json_time};
 
 const SECOND_NS: u64 = 1_000_000_000;
 const NO_LIVING_FILE: &str =
-    "no such file or directory; for a deleted file, give --version-id with an id that `eggsctl log` prints";
+    "no such file or directory; for a deleted file, use --version-id with an id from `eggsctl log`";
 
 /// Keep a version of a file until a date, or show its lock
 ///

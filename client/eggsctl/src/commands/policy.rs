@@ -273,7 +273,7 @@ fn print_notes(out: &Out, path: &ClusterPath, changed: &PoliciesChanged, former:
 fn age_notes(policies: &Policies, former: &[FormerPolicy]) -> impl Iterator<Item = String> {
     let keep_ns = policies.retention.as_ref().and_then(|retention| retention.kept?.keep_ns);
     let ages = [
-        ("expire", Lifetime::Expire.in_policies(policies), "deletes living files that were written"),
+        ("expire", Lifetime::Expire.in_policies(policies), "deletes live files that were written"),
         ("noncurrent", Lifetime::Noncurrent.in_policies(policies), "removes the versions that were replaced"),
         ("keep", keep_ns, "releases files that were deleted"),
     ];
@@ -293,9 +293,12 @@ fn space_notes(policies: &Policies) -> impl Iterator<Item = &'static str> {
     let notes = [
         (
             Lifetime::Expire,
-            "expired files become history, so their space returns only after `keep` and `noncurrent`",
+            "expired files become history, so their space is freed only after `keep` and `noncurrent` have elapsed",
         ),
-        (Lifetime::Noncurrent, "old versions are also history, so their space returns only after `keep`"),
+        (
+            Lifetime::Noncurrent,
+            "old versions are also history, so their space is freed only after `keep` has elapsed",
+        ),
     ];
     let ends = |word: Lifetime| word.in_policies(policies).is_some_and(|ns| ns != ALL_TIME);
     notes.into_iter().filter(move |(word, _)| ends(*word)).map(|(_, note)| note)

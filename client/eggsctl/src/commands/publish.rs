@@ -74,7 +74,7 @@ impl PublishArgs {
         self.print(context, &publication, &fixed_path)?;
         exposure::note(&context.out, client, destination, &before).await;
         let Some(error) = publication.not_removed else { return Ok(()) };
-        let what = "is published, but the old one could not be removed";
+        let what = "was published, but the old version could not be removed";
         context.out.remark(format_args!("{destination}: {what}"));
         Err(failure(&self.staging, error))
     }
@@ -125,7 +125,7 @@ impl PublishArgs {
         match error {
             PublishError::NotStaged { since } => {
                 let age = since.map(|since| {
-                    format!("; the present {destination} has been there since {}", local(since))
+                    format!("; the current {destination} has been in place since {}", local(since))
                 });
                 CommandFailure::refused(
                     staging,
@@ -136,13 +136,13 @@ impl PublishArgs {
                 let at = local(at);
                 let remove = quoted(staging.as_bytes());
                 let reason = format!(
-                    "an interrupted command exchanged this with {destination} at {at}: it is the old tree, plus anything added to it since. `eggsctl rm -r {remove}` makes way for a new one"
+                    "an interrupted publish exchanged this with {destination} at {at}: it contains the old tree, plus anything added to it since. Remove it with `eggsctl rm -r {remove}` before staging a new one"
                 );
                 CommandFailure::refused(staging, reason)
             }
             PublishError::NotDirectory => {
                 let reason = format!(
-                    "is a directory, and only a directory can take its place; `eggsctl mv` moves {staging} into it"
+                    "is a directory, and can only be replaced by a directory; `eggsctl mv` moves {staging} into it"
                 );
                 CommandFailure::refused(destination, reason)
             }

@@ -163,7 +163,7 @@ impl PurgeArgs {
         });
         let words = match (counted, self.yes) {
             (Some(counted), true) if shared_files > 0 => format!(
-                "purged {counted}; {} of {} stay stored while other files share them",
+                "purged {counted}; {} of {} remain stored while other files share that data",
                 size(shared_bytes),
                 count(shared_files, "file", "files")
             ),

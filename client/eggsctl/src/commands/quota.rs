@@ -249,7 +249,7 @@ async fn check_history_fits(context: &CommandContext, path: &ClusterPath, limit:
         return Ok(());
     }
     let reason = format!(
-        "it has {} of history, of which this limit permanently removes up to {}; add --yes to set it",
+        "it has {} of history, and this limit would permanently remove up to {}; add --yes to set it",
         size(past_bytes),
         size(past_bytes - limit)
     );
@@ -272,7 +272,7 @@ async fn set(context: &CommandContext, path: &ClusterPath, change: LimitArgs) ->
         let span = client.policies(path).await.about(path)?.effective.span.unwrap_or_default();
         if span.rules.iter().any(|rule| rule.data > 0 && rule.parity < parity) {
             context.out.remark(format_args!(
-                "warning: the policy span of {path} has less parity, so such files are refused until `eggsctl policy set` raises it"
+                "warning: the `span` policy of {path} specifies less parity, so such files are refused until you raise it with `eggsctl policy set`"
             ));
         }
     }

@@ -111,8 +111,8 @@ fn print_hosts(out: &Out, hosts: &[JsonHost], entries: u64) -> Outcome {
         [name.to_owned(), host.groups.to_string()]
     });
     out.line(table(["HOST", "GROUPS"], &[1], rows))?;
-    out.line(format_args!("The logs here have {}.", count(entries, "entry", "entries")))?;
-    out.line("Name the hosts that are permanently lost with --lost, to see what can be recovered.")
+    out.line(format_args!("The logs on this host contain {}.", count(entries, "entry", "entries")))?;
+    out.line("Specify the permanently lost hosts with --lost, to see what can be recovered.")
 }
 
 fn print_fates(out: &Out, data: &Path, fates: &Fates, lost: &BTreeSet<String>, recovered: bool) -> Outcome {
@@ -126,15 +126,13 @@ fn print_fates(out: &Out, data: &Path, fates: &Fates, lost: &BTreeSet<String>, r
     if fates.elsewhere > 0 {
         let others = fates.others.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
         out.line(format_args!(
-            "{} no majority, and {others} has them, too. They stay as they are, since only one host can recover them, \
-             and the other may have newer changes. Run this command on the other host as well, without --lost. Continue on the host \
-             whose logs have more entries: put the data of the other host aside, and name that host with --lost, too.",
+            "{} no majority, and also replicas on {others}. They are left unchanged, since only one host can recover them, and the other may have newer changes. Run this command on the other host as well, without --lost. Continue on the host whose logs have more entries: move the other host's data out of its data directory, and add that host to --lost.",
             groups_have(fates.elsewhere)
         ))?;
     }
     if fates.no_vote > 0 {
         out.line(format_args!(
-            "{} no majority, and cannot be recovered from this host: it has no vote in them, or only a part of their data.",
+            "{} no majority, and cannot be recovered from this host: it is not a voting member of them, or has only part of their data.",
             groups_have(fates.no_vote)
         ))?;
     }
@@ -146,17 +144,16 @@ fn print_fates(out: &Out, data: &Path, fates: &Fates, lost: &BTreeSet<String>, r
         ))
     } else if fates.alone > 0 {
         out.line(format_args!(
-            "{} no majority, and only this host still has them. With --yes they continue with the data in {}:",
+            "{} no majority, and the only remaining replicas are on this host. With --yes they are recovered from the data in {}:",
             groups_have(fates.alone),
             data.display()
         ))?;
         out.line("- The last changes may be missing, if they had not reached this host.")?;
         out.line(format_args!(
-            "- The contents of files may be lost with the disks of {names}. With three hosts and the default policies, these are all \
-             files over 64 KiB. Afterwards, `eggsctl verify -r / --history` names the files."
+            "- File contents may be lost with the disks of {names}. With three hosts and the default policies, this affects all files over 64 KiB. Afterwards, `eggsctl verify -r / --history` lists the affected files."
         ))?;
         out.line(format_args!(
-            "- {names} must never be started again with their old data: there would be two clusters that contradict each other."
+            "- {names} must never be started again with their old data: that would create two conflicting clusters."
         ))
     } else {
         out.line("There is nothing to recover here.")

@@ -39,7 +39,7 @@ pub struct RestoreArgs {
     /// skipped
     #[arg(value_name = "DISK", required = true, value_parser = OsStringValueParser::new().try_map(place))]
     places: Vec<RestoreSourceArg>,
-    #[arg(long, env = "EGGS_DATA", value_name = "DIR", help = format!("Data directory of the restored cluster. What is left of the old one there is moved aside [default: {}]", DEFAULT_DATA), value_parser = PathBufValueParser::new().try_map(eggs_daemon::args::folder))]
+    #[arg(long, env = "EGGS_DATA", value_name = "DIR", help = format!("Data directory of the restored cluster. Any data of the old cluster in it is moved to a subdirectory [default: {}]", DEFAULT_DATA), value_parser = PathBufValueParser::new().try_map(eggs_daemon::args::folder))]
     data: Option<PathBuf>,
     /// Restore the last backup up to this time, instead of the newest: 2h (ago), 'yesterday 18:00', RFC 3339.
     /// Only a bucket keeps old backups
@@ -156,7 +156,7 @@ impl RestoreArgs {
 
 async fn ask_for_line(context: &CommandContext, lines: &[BackupLine]) -> Outcome<usize> {
     context.out.line(
-        "There are several diverging lines of backups, and each may have changes that the others lack:",
+        "There are several diverging backup histories, and each may contain changes that the others lack:",
     )?;
     lines.iter().try_for_each(|line| context.out.line(format_args!("  {line}")))?;
     context.out.flush()?;
@@ -165,7 +165,7 @@ async fn ask_for_line(context: &CommandContext, lines: &[BackupLine]) -> Outcome
             return Ok(line.number);
         }
     }
-    Err(CommandFailure::refused("", "no line was chosen: nothing was changed"))
+    Err(CommandFailure::refused("", "no backup history was chosen: nothing was changed"))
 }
 
 /// Parses a `DISK` argument for clap. A bucket may also be written in the syntax of `up --disk`.

@@ -63,7 +63,7 @@ impl RmArgs {
             } else {
                 Err(CommandFailure::refused(
                     path,
-                    "no interrupted copy to it was started by this user on this host",
+                    "this user has no interrupted copy to this path on this host",
                 ))
             };
         }

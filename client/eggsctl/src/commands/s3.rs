@@ -134,8 +134,9 @@ impl KeyAdd {
         let client = context.admin(&self.secret).await?;
         let out = &context.out;
         let user = self.user.as_ref().or(client.login().map(|login| &login.name));
-        let user =
-            user.ok_or_else(|| CommandFailure::Usage("USER is needed, since you have no login".to_owned()))?;
+        let user = user.ok_or_else(|| {
+            CommandFailure::Usage("USER is required, since you are not logged in".to_owned())
+        })?;
         // Resolve the root first, so that an invalid root fails before a user is added.
         let policies = client.policies(&self.root).await.about(&self.root)?.effective;
         let (uid, gid) = self.owner(self.ensure_user(context, client, user).await?);
@@ -162,7 +163,7 @@ impl KeyAdd {
             None => {
                 let profile = format!("{user}-{:.8}", key.id);
                 out.remark(format_args!(
-                    "{user} has a key already, so this profile is called {profile}; --profile chooses a name"
+                    "{user} already has a key, so this profile is called {profile}; use --profile to choose a name"
                 ));
                 profile
             }
@@ -191,7 +192,7 @@ impl KeyAdd {
                 Some(keep) => format!("for {}", times::duration_text(std::time::Duration::from_nanos(keep))),
             };
             out.remark(format_args!(
-                "deleted and replaced objects are kept {keep}, and take space; `eggsctl policy set PATH keep=…` changes that"
+                "deleted and replaced objects are kept {keep}, and use space; `eggsctl policy set PATH keep=…` changes that"
             ));
         }
         Ok(())

@@ -55,7 +55,7 @@ impl ScrubArgs {
         if !map.janitor.as_ref().is_some_and(|janitor| janitor.alive) {
             return Err(CommandFailure::refused(
                 "",
-                "no janitor is alive: nothing is checked (start eggs-janitor)",
+                "no janitor is running: nothing is checked (start eggs-janitor)",
             ));
         }
         let ids = self.disks.iter().map(|typed| disks::find(&map, typed)).collect::<Result<Vec<_>, _>>()?;
@@ -74,7 +74,7 @@ impl ScrubArgs {
         let mut tasks = map.janitor.iter().flat_map(|janitor| &janitor.tasks);
         let task = tasks.find(|task| task.kind() == JanitorTaskScrub).cloned().unwrap_or_default();
         let bad_blocks = map.block_services.iter().map(|info| info.reported_blocks).sum::<u64>();
-        let state = if task.state.is_empty() { "no round has begun yet".to_owned() } else { task.state };
+        let state = if task.state.is_empty() { "no scrub has started yet".to_owned() } else { task.state };
         if self.json.json {
             context.out.json(&JsonScrub {
                 shards_done: task.spans_done,

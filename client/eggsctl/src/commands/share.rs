@@ -124,7 +124,7 @@ impl ShareArgs {
             if is_url(&address) { format!("{address}{route}") } else { format!("https://{address}{route}") };
         if let Some(until) = kept_until {
             warn(&format!(
-                "history may end before the link does, from {}: make a snapshot with the same --at, and share that",
+                "the shared version may be removed from history before the link expires, as early as {}: create a snapshot with the same --at, and share that",
                 local(until)
             ));
         }
@@ -147,7 +147,7 @@ impl ShareArgs {
         ));
         if !is_url(&address) && eggs_proto::address::is_local(&address) {
             warn(
-                "only this machine can reach that address. Never point a tunnel at it, because its visitors would be admins: start the cluster with --links-listen, and use that port",
+                "only this machine can reach that address. Never point a tunnel at it, because anyone using the tunnel would be an admin: start the cluster with --links-listen, and use that port",
             );
         }
         Ok(())
@@ -162,7 +162,7 @@ async fn dashboard_address(client: &Client) -> Outcome<String> {
     let advertised = registries.min_by_key(|store| !store.alive).map(|store| store.address);
     let address = advertised.or_else(|| client.options().shuckle.first().cloned());
     address.ok_or_else(|| {
-        CommandFailure::Usage("the dashboard's address is not known: give --address".to_owned())
+        CommandFailure::Usage("the dashboard's address is not known: specify --address".to_owned())
     })
 }
 

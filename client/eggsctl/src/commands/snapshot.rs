@@ -202,7 +202,7 @@ impl SnapshotCreate {
         let when = |until| times::in_words(until, trees.client().date());
         let end = match locked_until {
             Some(until) => Some(format!("; it is locked until {}", when(until))),
-            None => made.until.map(|until| format!("; it ends at {}", when(until))),
+            None => made.until.map(|until| format!("; it expires at {}", when(until))),
         };
         if Typed::parse(&made.name).is_ok() && Moment::of_snapshot(&made.name) != made.name {
             warn(&moment::is_a_time(&made.name));

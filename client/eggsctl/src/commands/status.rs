@@ -64,7 +64,7 @@ impl StatusArgs {
             if collection.old_policies_total > 0 {
                 let directories = count(collection.old_policies_total, "directory keeps", "directories keep");
                 out.line(format_args!(
-                    "             {directories} everything, by a policy of an earlier version; `eggsctl policy set PATH keep=…` sets it again"
+                    "             {directories} everything, under a policy set by an earlier version; `eggsctl policy set PATH keep=…` sets it again"
                 ))?;
                 for line in old_policies(client, &map).await.into_iter().chain(more_old_policies(collection))
                 {
@@ -92,7 +92,9 @@ impl StatusArgs {
             return out.json(&json!({ "cluster": cluster, "user": user, "directories": own.json() }));
         }
         out.line(format_args!("cluster  {cluster} at {}", context.global.shuckle().join(", ")))?;
-        out.line(format_args!("user     {user}; hosts, disks and their health need a role in the cluster"))?;
+        out.line(format_args!(
+            "user     {user}; viewing hosts, disks and their health requires a role in the cluster"
+        ))?;
         out.line("")?;
         out.line(own.text())
     }
@@ -120,7 +122,7 @@ fn text(status: &Report, map: &pb::ClusterMapReply, shuckle: &[String]) -> Strin
     lines.push(format!("replicas     {}", replicas(&status.groups, map)));
     let usable = status.disks_writable;
     let disks = map.block_services.iter().filter(|info| !eggs_proto::flags::is_bucket(info.flags)).count();
-    lines.push(format!("disks        {usable} of {disks} take new blocks"));
+    lines.push(format!("disks        {usable} of {disks} accept new blocks"));
     lines.join("\n")
 }
 
@@ -140,7 +142,7 @@ fn access_summary(counts: &pb::AccessCounts) -> String {
 fn replicas(groups: &GroupCounts, map: &pb::ClusterMapReply) -> String {
     let GroupCounts { total, settled, under_replicated, quorum_lost, .. } = groups;
     let mut text = format!(
-        "{} of each; {settled} of {total} groups have all replicas and a leader",
+        "{} per group; {settled} of {total} groups have all replicas and a leader",
         map.replicas.max(1)
     );
     for (what, groups) in [("under-replicated", under_replicated), ("quorum lost", quorum_lost)] {
@@ -199,7 +201,7 @@ mod tests {
              coordinator  led by b at b:5000, 0 transactions in flight\n\
              registry     led by b at b:5000\n\
              replicas     3 of each; 258 of 258 groups have all replicas and a leader\n\
-             disks        2 of 2 take new blocks"
+             disks        2 of 2 accept new blocks"
         );
         map.access = Some(pb::Access { closed: true, ..pb::Access::default() });
         map.access_counts = Some(pb::AccessCounts { users: 3, invitations: 1, plain_connections: 0 });
@@ -214,7 +216,7 @@ mod tests {
         let mut full = map;
         full.block_services[0].available_bytes = 0;
         full.block_services[1].read_only = true;
-        assert!(text(&report(&full), &full, &[]).ends_with("disks        0 of 2 take new blocks"));
+        assert!(text(&report(&full), &full, &[]).ends_with("disks        0 of 2 accept new blocks"));
     }
 
     #[test]

@@ -197,7 +197,8 @@ impl SyncArgs {
             }
             _ => {
                 return Err(CommandFailure::Usage(
-                    "the other end of a bucket must be in the cluster, as in eggs:/path".to_owned(),
+                    "when syncing with a bucket, the other path must be in the cluster, as in eggs:/path"
+                        .to_owned(),
                 ));
             }
         };
@@ -260,7 +261,7 @@ async fn expand(source: Location, view: &View) -> Outcome<Location> {
     match &glob::expand(view, std::slice::from_ref(path)).await?[..] {
         found @ [first, second, ..] => {
             let why =
-                format!("{} paths match, such as {first} and {second}; name one directory", found.len());
+                format!("{} paths match, such as {first} and {second}; specify one directory", found.len());
             Err(CommandFailure::refused(path, why))
         }
         found => Ok(Location::Cluster(found.first().unwrap_or(path).clone())),

@@ -154,7 +154,9 @@ impl UndeleteArgs {
             };
             out.line(format_args!("{path}: {restore} {}, {when}", counted.as_deref().unwrap_or("nothing")))?;
         } else if inode.is_some_and(InodeId::is_directory) && !self.dry_run && stderr().is_terminal() {
-            out.remark(format_args!("note: {path} is back empty; with -r, undelete restores its contents"));
+            out.remark(format_args!(
+                "note: {path} was restored empty; with -r, undelete also restores its contents"
+            ));
         }
         Ok(())
     }
@@ -167,7 +169,7 @@ fn print_event(dry_run: bool, out: &Out, event: Event<'_>) -> Outcome {
         Event::StaysElsewhere { path, inode, now } => {
             let words = if inode.is_directory() {
                 format!(
-                    "was moved to {now} and stays there as it is now; --copy puts a copy here, as it was then"
+                    "was moved to {now} and is left there unchanged; --copy puts a copy of the earlier version here"
                 )
             } else {
                 format!("was moved to {now} and stays there; --copy puts a copy here")

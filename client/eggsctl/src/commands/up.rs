@@ -171,7 +171,7 @@ impl UpArgs {
                 .write(data, &[&format!("--listen {}{}", self.listen, advertise.unwrap_or_default())]);
         } else if let Some(options) = StartNote::Listen.typed(data) {
             eprintln!(
-                "eggsctl: up: other machines cannot reach this cluster, but an earlier start had {options}: give that at every start, or delete {} to end this warning",
+                "eggsctl: up: other machines cannot reach this cluster, but it was previously started with {options}: specify that at every start, or delete {} to silence this warning",
                 StartNote::Listen.path(data).display()
             );
         }
@@ -243,7 +243,9 @@ impl UpArgs {
             gateway.await_buckets().await;
         }
         if let Some(what) = cluster.awaited() {
-            eprintln!("eggsctl: up: this host runs, but the cluster still waits for its other hosts: {what}");
+            eprintln!(
+                "eggsctl: up: this host is running, but the cluster is still waiting for its other hosts: {what}"
+            );
         }
         for doubt in Box::pin(cluster.doubts()).await {
             eprintln!("eggsctl: up: {doubt}");
@@ -316,7 +318,7 @@ impl UpArgs {
         }
         if self.closed && cluster.is_open() {
             cluster.stop().await;
-            let why = "this cluster was created open: start it without --closed, and run `eggsctl close`";
+            let why = "this cluster was created as an open cluster: start it without --closed, and run `eggsctl close`";
             return Err(CommandFailure::refused(data.display(), why));
         }
         Ok(cluster)
@@ -341,9 +343,10 @@ impl UpArgs {
             let status = child.wait().await.about(CHILD)?;
             return Err(match status.code() {
                 Some(_) => CommandFailure::Reported,
-                None => {
-                    CommandFailure::refused(data.display(), format!("the background process ended: {status}"))
-                }
+                None => CommandFailure::refused(
+                    data.display(),
+                    format!("the background process exited: {status}"),
+                ),
             });
         }
         context.out.bytes(&said)?;
@@ -420,7 +423,7 @@ fn warn_of_disks(cluster: &Cluster) {
     }
     if cluster.disks() == 1 {
         eprintln!(
-            "eggsctl: up: there is one disk, so files have one copy. They get another when you add a drive with --disk"
+            "eggsctl: up: there is only one disk, so files have only one copy. A second copy is created when you add a drive with --disk"
         );
     }
 }
@@ -432,7 +435,7 @@ fn note_s3(data: &Path, s3: Option<(SocketAddr, String)>) {
         StartNote::S3.write(data, &[&typed.to_string(), &endpoint]);
     } else if let Some(address) = StartNote::S3.typed(data) {
         eprintln!(
-            "eggsctl: up: S3 is off, but an earlier start had --s3 {address}: give that at every start, or delete {} to end this warning",
+            "eggsctl: up: S3 is off, but the cluster was previously started with --s3 {address}: specify that at every start, or delete {} to silence this warning",
             StartNote::S3.path(data).display()
         );
     }
@@ -506,7 +509,7 @@ fn ready(
     // not mounted.
     let new = if is_new {
         format!(
-            "new        and empty, since that directory had no cluster. `{program} restore` brings a lost one back from its disks\n  "
+            "new        and empty, since that directory contained no cluster. `{program} restore` recovers a lost cluster from its disks\n  "
         )
     } else {
         String::new()
@@ -566,7 +569,11 @@ mod tests {
             ReadyMessageFlags { is_new: false, is_open: true, is_background: true },
         );
         let program = program();
-        assert_eq!(text.contains("\n  build      for development"), cfg!(debug_assertions), "{text}");
+        assert_eq!(
+            text.contains("\n  build      a slow development build"),
+            cfg!(debug_assertions),
+            "{text}"
+        );
         let text =
             text.split_inclusive('\n').filter(|line| !line.starts_with("  build ")).collect::<String>();
         assert_eq!(

@@ -169,7 +169,7 @@ fn last_line(sum: &Verification) -> String {
         (_, lost) => format!("{faults}, data lost in {}", files(lost)),
     };
     if sum.may_come_back {
-        end += ", unless the unreachable disks come back";
+        end += ", unless the unreachable disks come back online";
     }
     if sum.refused > 0 {
         end += if end.is_empty() { "" } else { "; " };
@@ -203,7 +203,7 @@ fn file_message(verified: &Verified) -> String {
     let lost = match (verified.lost, kinds.contains_key("unreachable")) {
         (false, _) => "",
         (true, false) => "; DATA IS LOST",
-        (true, true) => "; DATA IS LOST unless the unreachable disks come back",
+        (true, true) => "; DATA IS LOST unless the unreachable disks come back online",
     };
     format!(": faults: {}{lost}", counted.join(", "))
 }

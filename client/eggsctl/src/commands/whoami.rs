@@ -34,7 +34,7 @@ impl WhoamiArgs {
         let at = client.options().shuckle.join(", ");
         context.out.line(match identity {
             Some(known) => format!("{} ({}) at {at}", known.name, known.role),
-            None => format!("anybody: the cluster at {at} is open, and does not tell users apart"),
+            None => format!("anonymous: the cluster at {at} is open, and does not identify users"),
         })
     }
 }

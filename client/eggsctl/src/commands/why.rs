@@ -105,9 +105,7 @@ impl WhyArgs {
                 out.line(line)?;
             }
             if cached > 0 {
-                out.line(format_args!(
-                    "other reads get {cached} of these bytes from the cache of this host"
-                ))?;
+                out.line(format_args!("normal reads get {cached} of this data from this host's cache"))?;
             }
         }
         failed.map_or(Ok(()), Err)
@@ -136,7 +134,7 @@ impl WhyArgs {
         let rate = if seconds > 0.0 { told.bytes as f64 / 1e6 / seconds } else { 0.0 };
         let right = match told.crc_right {
             _ if failed => ", then the READ FAILED",
-            Some(true) => ", the file's CRC is right",
+            Some(true) => ", the file's CRC is correct",
             Some(false) => ", THE FILE'S CRC IS WRONG",
             None => "",
         };

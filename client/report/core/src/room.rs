@@ -32,7 +32,7 @@ impl CanStore {
         let text = match &layout {
             Ok(layout) => format!("{more} more, now as {layout}"),
             Err(LayoutShortage::Room(_)) => format!("{more} more in small files: the cluster is full"),
-            Err(LayoutShortage::Drives { .. }) => "no large files: too few disks take blocks".to_owned(),
+            Err(LayoutShortage::Drives { .. }) => "no large files: too few disks accept blocks".to_owned(),
         };
         Some(CanStore {
             text,
@@ -94,6 +94,7 @@ pub fn stranded_files(after: &pb::ClusterMapReply, disk: &pb::BlockServiceInfo) 
     let of_class = after.block_services.iter().filter(|other| other.storage_class == disk.storage_class);
     let left = of_class.filter(|other| flags::writable(other.flags) && !other.read_only).count();
     let layout = layout_name(widest.data, widest.parity);
-    (left < widest.data.saturating_add(widest.parity) as usize)
-        .then(|| format!("Files stored as {layout} cannot leave it until you add a disk or restripe them."))
+    (left < widest.data.saturating_add(widest.parity) as usize).then(|| {
+        format!("Files stored as {layout} cannot be moved off it until you add a disk or restripe them.")
+    })
 }

@@ -68,11 +68,11 @@ impl Obstacle {
         match self {
             Obstacle::Listening | Obstacle::Counting => "try again in a moment",
             Obstacle::Exposed { .. } => {
-                "wait until the janitors have spread them: `eggsctl repairs` shows the progress"
+                "wait until the janitors have redistributed the data: `eggsctl repairs` shows the progress"
             }
             Obstacle::Replicas { .. } => "start the hosts that are down, and wait until they have caught up",
             Obstacle::Disks { .. } => {
-                "bring the disks back, or wait for their repair: `eggsctl doctor` says how"
+                "bring the disks back online, or wait for their repair: `eggsctl doctor` explains how"
             }
             Obstacle::OutOfTouch | Obstacle::NotCreated | Obstacle::Cut { .. } => {
                 "`eggsctl doctor` says what to do"
@@ -96,7 +96,9 @@ impl fmt::Display for Obstacle {
             Obstacle::Disks { first, count, .. } => {
                 write!(f, "{count} disks are down or damaged, such as {first}")
             }
-            Obstacle::Counting => f.write_str("the shards have not reported how the latest files are spread"),
+            Obstacle::Counting => {
+                f.write_str("the shards have not yet reported how the newest files are distributed")
+            }
             Obstacle::Exposed { text, .. } => f.write_str(text),
         }
     }
@@ -148,7 +150,7 @@ pub fn cost_of_stopping(map: &pb::ClusterMapReply, host: &str) -> Option<String>
         || safety.spans.is_some_and(|spans| spans.without_parity > 0);
     let has_no_spare = safety.spare.is_ok_and(|spare| spare.hosts == 0 && spare.disks.is_some());
     (is_needed && has_no_spare)
-        .then(|| format!("files may be unreadable meanwhile: the cluster can lose {safety}"))
+        .then(|| format!("files may be unreadable in the meantime: the cluster can tolerate losing {safety}"))
 }
 
 /// Whether the map has a store or a disk of this host.

@@ -118,7 +118,7 @@ pub fn find_at_root(root: &Policies, disks: &[BlockServiceInfo]) -> Vec<Finding>
     let found = shortages(root, disks).into_iter().map(|shortage| {
         let text = shortage.to_string();
         if !shortage.prevents_writes {
-            let advice = "files are as safe as they can be here; more hosts make them safer";
+            let advice = "files are as safe as the current hosts allow; add hosts to make them safer";
             return note(Kind::TooFewDomains, text, advice);
         }
         let command = "eggsctl policy set --help";

@@ -31,7 +31,7 @@ pub fn find(map: &ClusterMapReply, probed: &Probed, shuckle: &[String]) -> Vec<F
             format!("{version} at {}", named(at))
         };
         let each: Vec<String> = versions.iter().map(|version| of(version)).collect();
-        let what = format!("services run several versions: {}", each.join("; "));
+        let what = format!("services run different versions: {}", each.join("; "));
         let advice = "finish the upgrade: until then the cluster has only the features of the oldest version";
         found.push(problem(Kind::MixedVersions, what, advice));
     }
@@ -43,13 +43,14 @@ pub fn find(map: &ClusterMapReply, probed: &Probed, shuckle: &[String]) -> Vec<F
 
 fn open(map: &ClusterMapReply, probed: &Probed, shuckle: &[String]) -> Finding {
     if !upgrade::is_finished(map, probed) {
-        let advice = "it can be closed once all hosts are upgraded and answer: docs/operate/upgrade.md";
+        let advice = "it can be closed once all hosts are upgraded and reachable: docs/operate/upgrade.md";
         return note(Kind::Open, OPEN.to_owned(), advice);
     }
     let add_user = format!("eggsctl user add NAME --role writer --shuckle {}", shuckle.join(","));
     let close = close_command(shuckle);
-    let advice =
-        format!("create a login for each person and program, then close it:\n  {add_user}\n  {close}");
+    let advice = format!(
+        "create a login for each person and program, then close the cluster:\n  {add_user}\n  {close}"
+    );
     note(Kind::Open, OPEN.to_owned(), advice).with_command(add_user)
 }
 

@@ -79,26 +79,21 @@ impl DeploymentKind {
             // A finding without a command means that the host is running again and is getting its replicas
             // back.
             Kind::HostDown if finding.command.is_some() => format!(
-                "bring its {unit} back: it catches up by itself. {look} say why it does not run\n\
-                 if its volumes are gone permanently, start it with new ones, and run `eggsctl doctor` again ({PAGE})"
+                "bring its {unit} back online: it catches up automatically. {look} show why it is not running\nif its volumes are permanently lost, start it with new ones, and run `eggsctl doctor` again ({PAGE})"
             ),
-            Kind::ServiceDown | Kind::NotCreated => format!("start the {unit}s of all hosts. {look} say why one does not run"),
+            Kind::ServiceDown | Kind::NotCreated => format!("start the {unit}s of all hosts. {look} show why one is not running"),
             Kind::HostWithoutVote => format!(
-                "if `eggsctl recover` removed it, never start it with its old metadata: give it a new volume for \
-                 /var/lib/eggsfs, and keep those of its disks\notherwise, bring its {unit} back"
+                "if `eggsctl recover` removed it, never start it with its old metadata: give it a new volume for /var/lib/eggsfs, and keep its disk volumes\notherwise, bring its {unit} back online"
             ),
             Kind::DisksDown | Kind::DisksLost if !map.block_services.iter().any(is_bucket) => format!(
-                "if the volumes are intact, start the {unit} with them: nothing else is needed\n\
-                 if they are gone permanently, files that cannot be read now are lost with them. Rebuild the other blocks, and take \
-                 the disks off the list; the {unit} then uses new, empty volumes in their place:\n{rebuild}"
+                "if the volumes are intact, start the {unit} with them: nothing else is needed\nif they are permanently lost, so are the files that cannot be read now. Rebuild the other blocks, and remove the disks from the list; the {unit} then uses new, empty volumes in their place:\n{rebuild}"
             ),
             Kind::HostReplaced => format!(
-                "if the {unit} has the wrong volumes, start it with its own: nothing else is needed\n\
-                 if they were replaced, it uses the new ones after both of these:\n{rebuild}"
+                "if the {unit} has the wrong volumes, start it with its own: nothing else is needed\nif they were replaced, it uses the new ones after you run both of these commands:\n{rebuild}"
             ),
             Kind::NoDisks if are_disks_gone => format!("start the {unit}s with the volumes of their disks; see {look}"),
             Kind::MetadataFull => format!("grow the volume of /var/lib/eggsfs there ({PAGE}): the other hosts keep working"),
-            Kind::BlockLimit => "the limit depends on memory: raise --index-memory of the hosts, by 1G for 8 million more blocks, and their memory limit with it. Or add hosts"
+            Kind::BlockLimit => "the limit depends on memory: raise the hosts' --index-memory (1G per 8 million additional blocks), and their memory limit accordingly. Or add hosts"
                 .to_owned(),
             Kind::DrainedHost => format!(
                 "remove it ({PAGE}), or put it back into use:\n  eggsctl host drain {} --disks --undo",

@@ -9,8 +9,7 @@ use eggs_trees::path::escape;
 const NAMED_MAX: usize = 6;
 
 /// Advice about unfinished files.
-pub const ADVICE: &str = "they are removed after this time, unless the same command is run again. \
-                          `eggsctl rm --unfinished PATH` removes one now, on the host and for the user that started it";
+pub const ADVICE: &str = "they are removed after this time, unless the same command is run again. `eggsctl rm --unfinished PATH` removes one now, when run on the same host and by the same user that started it";
 
 /// Lists a few files of at least `bytes_min`, and when they expire. Returns `None` if no file is that large.
 pub fn named(mut files: Vec<UnfinishedFile>, bytes_min: u64, now: Time) -> Option<String> {
@@ -22,7 +21,7 @@ pub fn named(mut files: Vec<UnfinishedFile>, bytes_min: u64, now: Time) -> Optio
         let minutes = file.deadline.since(now).as_secs().div_ceil(60);
         format!("{} ({}, {minutes} min)", escape(file.path.as_bytes()), size(file.size))
     });
-    let mut what = format!("unfinished files take space: {}", named.collect::<Vec<_>>().join(", "));
+    let mut what = format!("unfinished files are using space: {}", named.collect::<Vec<_>>().join(", "));
     let more = files.len().saturating_sub(NAMED_MAX);
     if more > 0 {
         what += &format!(" and {more} more");

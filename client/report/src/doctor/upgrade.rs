@@ -16,9 +16,9 @@ use super::probe::Probed;
 const LEVELS: [(u32, &str); 5] = [
     (LEVEL_PAST, "the cluster has only the features of that version, and cannot be closed"),
     (LEVEL_PLACEHOLDERS, "each file created through a mount leaves an empty version in the history"),
-    (LEVEL_0_4_0, "a purge does not spare files that are in use"),
+    (LEVEL_0_4_0, "a purge also removes files that are in use"),
     (LEVEL_0_5_0, "layouts do not adapt to the available drives"),
-    (LEVEL_0_6_0, "a drive that was written off is not used again, and a restart forgets damage"),
+    (LEVEL_0_6_0, "a drive that was written off is not used again, and damage records are lost on restart"),
 ];
 const _: () = assert!(matches!(LEVELS, [.., (LEVEL, _)]), "a new level needs a row of its own");
 

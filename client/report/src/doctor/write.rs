@@ -71,7 +71,9 @@ async fn try_file(
         (format!("a file cannot be stored: {}", eggs_trees::Error::of("", error).reason()), advice)
     })?;
     match verified.findings.first() {
-        Some(finding) => Err((format!("a file was stored, but not read back: {}", finding.message), ADVICE)),
+        Some(finding) => {
+            Err((format!("a file was stored, but could not be read back: {}", finding.message), ADVICE))
+        }
         None => Ok(layout),
     }
 }

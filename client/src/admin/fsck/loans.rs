@@ -98,11 +98,11 @@ impl<'a> LoanCheck<'a> {
                     "which has no shared reference for it; run fsck as an admin to restore the reference"
                 }
                 LoanOutcome::LenderGone => {
-                    "which is gone; `eggsctl verify -r / --history` names the files that cannot be read"
+                    "which no longer exists; `eggsctl verify -r / --history` lists the files that cannot be read"
                 }
                 LoanOutcome::Right | LoanOutcome::Returned | LoanOutcome::Restored => continue,
             };
-            let message = format!("file {borrower} uses bytes of {lender}, {wrong}");
+            let message = format!("file {borrower} shares data from {lender}, {wrong}");
             report.add("LN-1".to_owned(), format!("shard {}", borrower.shard()), message);
         }
         Ok(())
@@ -158,7 +158,7 @@ impl<'a> LoanCheck<'a> {
         for (&shard, &unsure_since) in &self.unsure {
             let trust = write_op::Op::TrustLoans(pb::TrustLoans { unsure_since });
             if !self.is_complete || if_allowed(self.upkeep.write(shard, trust).await)?.is_none() {
-                let message = "purged files keep their space until the janitor or an admin's fsck has checked all shared references; while anything is locked, that fsck needs the cluster secret";
+                let message = "the space of purged files is not freed until the janitor or an admin's fsck has checked all shared references; while anything is locked, that fsck requires the cluster secret";
                 report.add("recovered".to_owned(), "/".to_owned(), message.to_owned());
                 return Ok(self.counts);
             }

@@ -166,7 +166,7 @@ impl Client {
         let check = pb::Check { cursor: cursor.clone(), limit_rows: CHECK_ROWS };
         match self.shared.ask_shard(shard, check).await? {
             page if page.cursor.is_empty() || page.cursor > *cursor => Ok(page),
-            _ => Err(ClientError::protocol("a page of a check does not follow the one before")),
+            _ => Err(ClientError::protocol("a page of check results is out of order")),
         }
     }
 

@@ -83,7 +83,7 @@ impl EdenFile {
         let proofs = match shared.write_without_retry(writes, &encoded, WRITE_TIMEOUT).await {
             Ok(proofs) => proofs,
             Err(why) => {
-                tracing::debug!(%file, %why, "blocks not written to their reserved places");
+                tracing::debug!(%file, %why, "blocks not written to their reserved locations");
                 shared.places_failed(kind);
                 return Ok(None);
             }

@@ -193,7 +193,7 @@ impl FileWriter {
             let size = source.size();
             let Some(length) = range.end.checked_sub(range.start).filter(|_| range.end <= size) else {
                 return Err(ClientError::Invalid(format!(
-                    "{}: a source of {size} bytes has no range {range:?}",
+                    "{}: the source has {size} bytes, so the range {range:?} is out of bounds",
                     self.what
                 )));
             };
@@ -337,7 +337,7 @@ impl FileWriter {
     pub(super) fn stay_plain(&mut self) -> Result<()> {
         if self.composer.noted > 0 {
             return Err(ClientError::Invalid(format!(
-                "{}: a file with borrowed ranges or holes cannot be resumed",
+                "{}: writing a file with shared ranges or holes cannot be resumed",
                 self.what
             )));
         }
@@ -349,7 +349,7 @@ impl FileWriter {
     pub(super) fn check_can_append(&self, length: u64) -> Result<()> {
         self.check()?;
         if self.composer.is_planned() {
-            return Err(ClientError::Invalid(format!("{}: its publication has begun", self.what)));
+            return Err(ClientError::Invalid(format!("{}: it is already being published", self.what)));
         }
         let size = i64::try_from(self.written().saturating_add(length));
         size.map(drop).map_err(|_| ClientError::of(ShardError::TooLarge, &self.what))

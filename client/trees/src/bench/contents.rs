@@ -36,6 +36,6 @@ pub(super) fn compare<T: PartialEq>(read: T, written: T, path: impl Display) -> 
     if read == written {
         Ok(())
     } else {
-        Err(Error::refused(path, "what was read differs from what was written"))
+        Err(Error::refused(path, "the data read back differs from the data written"))
     }
 }

@@ -76,7 +76,7 @@ pub(super) async fn run(job: &Arc<BucketSyncJob>, destination: &ClusterPath) -> 
     let is_empty = first.objects.is_empty() && first.directories.is_empty() && first.next.is_none();
     // An empty prefix is usually a typo. With a mistyped bucket name, the listing would already have failed.
     if is_empty && address.has_prefix() {
-        return Err(Error::refused(address, "there are no objects below it"));
+        return Err(Error::refused(address, "there are no objects under this prefix"));
     }
     let is_into = destination.means_directory() && !destination.is_root();
     let path = if is_into { destination.join(address.name().as_bytes()) } else { destination.clone() };
@@ -236,7 +236,7 @@ impl BucketImport {
         if is_valid {
             Ok(())
         } else {
-            Err(Error::refused(self.job.name(key), "it is left out: its key is not a valid path"))
+            Err(Error::refused(self.job.name(key), "skipped: its key is not a valid path"))
         }
     }
 

@@ -200,9 +200,9 @@ impl Sender {
         }
         if key.is_none() && presence.now {
             let why = match merge::own_name(name) {
-                Some(_) => "it is left out: its object would hide the file or directory of the same name",
+                Some(_) => "skipped: its object would hide the file or directory of the same name",
                 None => {
-                    "it is left out: its path is too long for a key, or has a character that the bucket cannot store"
+                    "skipped: its path is too long for a key, or contains a character that the bucket cannot store"
                 }
             };
             match self.export {
@@ -255,7 +255,7 @@ impl Sender {
             Some(MergeItem::File(target, file)) if is_regular(&file) => (target, file),
             other => {
                 if other.is_some() && self.export.is_none() {
-                    self.skip(node, &name, "it is left out: a bucket cannot store links or special files")?;
+                    self.skip(node, &name, "skipped: a bucket cannot store links or special files")?;
                 }
                 return if known.is_some() && !source.is_broken && job.options.delete {
                     self.handle_missing_source(key).await

@@ -104,7 +104,7 @@ impl FollowDestination {
     /// Completes when work must stop, because another follower may soon take over.
     pub(super) async fn at_risk(&self) -> Error {
         self.guard.at_risk().await;
-        Error::refused(&self.path, format!("the key {HOLDER_KEY} could not be renewed"))
+        Error::refused(&self.path, format!("the lease on the key {HOLDER_KEY} could not be renewed"))
     }
 
     /// Returns the reason, if any, why a round might replace data that exists only at the destination.
@@ -120,7 +120,7 @@ impl FollowDestination {
         let source = &record.source;
         if former.cluster != source.cluster {
             return Ok(Some(format!(
-                "it is a copy from cluster {}, and the source is cluster {}. If that was restored from a backup, the copy may be newer",
+                "it is a copy from cluster {}, but the source is cluster {}. If the source was restored from a backup, the copy may be newer",
                 former.cluster, source.cluster
             )));
         }
@@ -142,12 +142,12 @@ impl FollowDestination {
         let compared = trees.diff(&self.path, own_until, now).await.map_err(Error::from);
         match (first.0.get(), compared) {
             (Some(path), _) => {
-                Ok(Some(format!("it was changed since the last round, for example at {path}")))
+                Ok(Some(format!("it has been modified since the last sync, for example at {path}")))
             }
             (None, Ok(_)) => Ok(None),
             (None, Err(error)) if error.is_transient() => Err(error),
             (None, Err(error)) => {
-                Ok(Some(format!("it may have been changed since the last round ({error})")))
+                Ok(Some(format!("it may have been modified since the last sync ({error})")))
             }
         }
     }

@@ -53,5 +53,5 @@ async fn problem(client: &Client, copy: InodeId) -> Result<Option<String>> {
     }
     let last = eggs_proto::Time(stored.own_until_ns);
     Ok((client.now().since(last) > LATE_AFTER)
-        .then(|| format!("no round since {}", utc_minute(client.date_of(last)))))
+        .then(|| format!("not synced since {}", utc_minute(client.date_of(last)))))
 }

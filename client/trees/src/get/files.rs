@@ -128,7 +128,7 @@ impl Downloader {
     ) -> Result<Option<Error>> {
         let made = make_special_file(local, special, found, self.no_clobber);
         let Some(not_kept) = made.about(local.display())? else {
-            return Ok(Some(Error::refused(local.display(), format!("only root can make a {special}"))));
+            return Ok(Some(Error::refused(local.display(), format!("only root can create a {special}"))));
         };
         self.transfer.note_not_kept(local.display(), not_kept);
         self.transfer.copied(0);

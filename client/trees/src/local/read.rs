@@ -125,8 +125,8 @@ pub(crate) fn read_small(path: &Path, limit: u64) -> std::io::Result<Option<Byte
     Ok(whole.then(|| contents.into()))
 }
 
-const CHANGED: &str = "it changed while it was read; nothing was replaced";
-const RENAMED: &str = "it was renamed or removed while it was read; nothing was replaced";
+const CHANGED: &str = "it changed while it was being read; nothing was replaced";
+const RENAMED: &str = "it was renamed or removed while it was being read; nothing was replaced";
 
 fn is_changed(before: &Metadata, after: &Metadata) -> bool {
     SourceFingerprint::of(before) != SourceFingerprint::of(after)

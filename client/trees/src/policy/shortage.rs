@@ -54,7 +54,7 @@ pub fn shortages(policies: &Policies, disks: &[BlockServiceInfo]) -> Vec<Shortag
         let class = class_name(class);
         if usable.len() < needed {
             let text = format!(
-                "{layout} needs {needed} {class} disks, there are {}: such files can neither be written nor moved to other disks",
+                "{layout} needs {needed} {class} disks, but there are {}: such files can neither be written nor moved to other disks",
                 usable.len()
             );
             warnings.push(Shortage { prevents_writes: true, text });
@@ -64,10 +64,10 @@ pub fn shortages(policies: &Policies, disks: &[BlockServiceInfo]) -> Vec<Shortag
                 if rule.parity == 0 || shape.can_be_safe(&domains.values().copied().collect::<Vec<_>>()) {
                     "crowded, which does no harm"
                 } else {
-                    "exposed, and be lost with one domain"
+                    "exposed: the failure of one domain can lose them"
                 };
             let text = format!(
-                "{layout} needs {needed} failure domains with {class} disks, there are {}: spans will be {what}",
+                "{layout} needs {needed} failure domains with {class} disks, but there are {}: spans will be {what}",
                 domains.len()
             );
             warnings.push(Shortage { prevents_writes: false, text });
@@ -114,7 +114,7 @@ fn of_fitted(request: &FitRequest<'_>, disks: &[BlockServiceInfo]) -> Option<Sho
     };
     let lack = match alive {
         0 => format!("no {class}disk accepts blocks"),
-        _ => format!("a parity of {} needs {needed} {class}drives, there are {alive}", needed - 1),
+        _ => format!("a parity of {} needs {needed} {class}drives, but there are {alive}", needed - 1),
     };
     let text = format!("{lack}: such files can neither be written nor moved to other disks");
     Some(Shortage { prevents_writes: true, text })
@@ -139,7 +139,10 @@ mod tests {
         let policies = eggs_proto::policy::defaults();
         assert_eq!(shortages(&policies, &disks(6, 6)), []);
         let [few] = &shortages(&policies, &disks(5, 5))[..] else { panic!() };
-        assert!(few.prevents_writes && few.text.contains("4+2 needs 6 FLASH disks, there are 5"), "{few}");
+        assert!(
+            few.prevents_writes && few.text.contains("4+2 needs 6 FLASH disks, but there are 5"),
+            "{few}"
+        );
         let [near] = &shortages(&policies, &disks(8, 4))[..] else { panic!() };
         assert!(near.text.contains("will be crowded"), "{near}");
         assert!(shortages(&policies, &disks(8, 2)).iter().any(|near| near.text.contains("will be exposed")));

@@ -50,7 +50,10 @@ impl Trees {
             let result = async {
                 let directory = self.client.directory(path).await.about(path)?.inode();
                 let Some(retention) = RetentionEvaluator::read(&self.client).await.about(path)? else {
-                    return Err(Error::refused(path, "nothing is removed until all hosts are upgraded"));
+                    return Err(Error::refused(
+                        path,
+                        "no history is removed until all hosts have been upgraded",
+                    ));
                 };
                 preview(&run, retention, (directory, path), None, &mut found).await
             };

@@ -97,7 +97,7 @@ impl ReadEnd {
         }
         Err(Error::refused(
             path,
-            "permission denied: deleting what the source lacks needs a grant for the whole source",
+            "permission denied: deleting files that are missing from the source requires a grant for the whole source",
         ))
     }
 

@@ -58,7 +58,7 @@ pub(super) async fn begin(copier: &Copier, to: &WriteEnd, item: &SyncItem) -> Re
             Ok(false) => {}
             Ok(true) => {
                 return Err(
-                    Error::refused(path, "it has lost data, and so has its source").with_hint(Hint::Salvage)
+                    Error::refused(path, "both it and its source have lost data").with_hint(Hint::Salvage)
                 );
             }
             Err(error) => return Err(Error::of_contents(source, entry.target, path, error).await),

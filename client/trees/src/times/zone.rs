@@ -61,7 +61,7 @@ impl Zone {
         // When clocks are set back, the abbreviation determines which of the two hours is meant.
         let mut both = [both.earlier(), both.later()].into_iter().flatten();
         both.find(|&at| local.to_offset_info(at).abbreviation() == name).ok_or_else(|| {
-            format!("has {name}, which is not your time zone at that time; write the zone as in +0100 or Europe/Berlin")
+            format!("uses {name}, which is not your time zone at that time; write the zone as in +0100 or Europe/Berlin")
         })
     }
 }

@@ -289,7 +289,7 @@ impl UndeleteTree {
             metadata.ok_or_else(|| Error::refused(&node.path, "cannot be restored: it was purged"))?;
         let Some(copier) = &self.copier else {
             let Some(now) = lives else {
-                let words = "was moved away and could not be found";
+                let words = "was moved elsewhere and could not be found";
                 return Err(Error::refused(&node.path, words).with_hint(Hint::CopyMoved));
             };
             self.done.lock().elsewhere += 1;
@@ -380,7 +380,7 @@ impl UndeleteTree {
         } else {
             Err(Error::refused(
                 path,
-                "has hard links and was written since, so only a copy from history has the old contents",
+                "has hard links and has since been modified, so the old contents can only be restored by copying them from history",
             ))
         }
     }
@@ -415,7 +415,7 @@ impl UndeleteTree {
         };
         let Err(error) = checked else { return Ok(()) };
         entered.broken = true;
-        let rest = if error.is_not_kept() { "; only the rest is restored" } else { "" };
+        let rest = if error.is_not_kept() { "; only the remaining entries are restored" } else { "" };
         self.note(Error::of(&node.path, error).reworded(|reason| format!("{reason}{rest}")))
     }
 

@@ -53,7 +53,8 @@ impl VerifyTree {
         }
         if !self.options.recursive && roots.children.iter().any(|node| !node.inode.is_anchor()) {
             roots.children.retain(|node| node.inode.is_anchor());
-            let error = Error::refused(path, "is a directory in history").with_hint(Hint::VerifyRecursively);
+            let error =
+                Error::refused(path, "was a directory at an earlier time").with_hint(Hint::VerifyRecursively);
             self.run.tolerate(self.refused(&path.into(), error))?;
         }
         Ok(roots.children)

@@ -19,7 +19,7 @@ use crate::{About, ClusterPath, Error, Hint, Result};
 
 /// Read limit, larger than any valid cursor file.
 const FILE_BYTES_MAX: u64 = 64 << 10;
-const IN_USE: &str = "another watch uses this cursor file";
+const IN_USE: &str = "another watch is using this cursor file";
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct WatchCursor {
@@ -69,13 +69,13 @@ impl CursorFile {
         let stored = serde_json::from_slice::<StoredWatchCursor>(&text).ok();
         let stored =
             stored.filter(|stored| stored.at_ns > 0 && stored.next_ns.is_none_or(|next| next > stored.at_ns));
-        let stored = stored.ok_or_else(|| refused("it is not the cursor file of a watch"))?;
+        let stored = stored.ok_or_else(|| refused("it is not a valid watch cursor file"))?;
         if stored.path != file.watched {
-            return Err(refused(&format!("it is the cursor of {}", stored.path)));
+            return Err(refused(&format!("this cursor file belongs to a watch of {}", stored.path)));
         }
         // A cluster that was restored from a backup may lack changes that were reported.
         if stored.cluster != file.cluster {
-            let why = "it is the cursor of another cluster, or of this one before it was restored";
+            let why = "this cursor file is from another cluster, or from before this cluster was restored";
             return Err(refused(why).with_hint(Hint::WatchAfresh));
         }
         Ok((file, Some(WatchCursor { at: Time(stored.at_ns), next: stored.next_ns.map(Time) })))

@@ -84,7 +84,7 @@ impl EndedTransaction {
             "retiring".to_owned()
         } else {
             let shards: Vec<String> = self.shards.iter().map(ToString::to_string).collect();
-            format!("to be forgotten by shard {}", shards.join(", "))
+            format!("waiting for cleanup on shard {}", shards.join(", "))
         };
         pb::TransactionInfo {
             transaction: transaction.0,

@@ -92,7 +92,10 @@ pub(super) async fn grant(client: &Client, name: &ResourceName, path: &str, role
             return Ok(());
         }
         if began.elapsed() > WAIT_MAX {
-            return Err(CallError::new(Code::Aborted, format!("waiting for a janitor to mark {path}")));
+            return Err(CallError::new(
+                Code::Aborted,
+                format!("waiting for a janitor to apply the grant to {path}"),
+            ));
         }
         tokio::time::sleep(pause).await;
         pause = PAUSE_MAX.min(2 * pause);

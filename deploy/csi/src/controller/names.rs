@@ -103,7 +103,7 @@ impl VolumeId {
     pub fn parse(id: &str) -> Result<VolumeId> {
         match ResourceName::of_volume(id) {
             Some(name) => Ok(VolumeId::Claimed(name)),
-            None if id.is_empty() => Err(CallError::invalid("the id of the volume is missing")),
+            None if id.is_empty() => Err(CallError::invalid("the volume id is missing")),
             None if is_plain_path(id) => Ok(VolumeId::Existing(id.to_owned())),
             None => Ok(VolumeId::Unknown),
         }

@@ -163,7 +163,10 @@ impl VolumeClaim {
         } else {
             return Ok(());
         };
-        Err(CallError::new(Code::AlreadyExists, format!("a volume of this name exists, with {differs}")))
+        Err(CallError::new(
+            Code::AlreadyExists,
+            format!("a volume with this name already exists, with {differs}"),
+        ))
     }
 }
 
@@ -242,7 +245,10 @@ impl<'a> PageRequest<'a> {
             Err(_) => return Err(CallError::invalid("the number of entries is negative")),
         };
         if !token.is_empty() && !is_id(token) {
-            return Err(CallError::new(Code::Aborted, "the token is not valid: list from the start"));
+            return Err(CallError::new(
+                Code::Aborted,
+                "the continuation token is not valid: restart the listing from the beginning",
+            ));
         }
         Ok(PageRequest { first: token, entries_max })
     }

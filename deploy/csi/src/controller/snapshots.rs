@@ -95,7 +95,7 @@ impl Controller {
         request: pb::DeleteSnapshotRequest,
     ) -> Result<pb::DeleteSnapshotResponse> {
         if request.snapshot_id.is_empty() {
-            return Err(CallError::invalid("the id of the snapshot is missing"));
+            return Err(CallError::invalid("the snapshot id is missing"));
         }
         if let Some(name) = ResourceName::of_snapshot(&request.snapshot_id) {
             let _turn = self.turn(name.snapshot_id())?;

@@ -230,8 +230,9 @@ pub(super) async fn find_source(root: &VolumesRoot, id: &str) -> Result<(VolumeO
             // Resolve the real path, because a snapshot preserves the names on the directory's own path but
             // not symlinks that point to it.
             let real = String::from_utf8(root.client.real_path(&path).await?);
-            let real =
-                real.map_err(|_| CallError::invalid(format!("{path} leads to a name that is not UTF-8")))?;
+            let real = real.map_err(|_| {
+                CallError::invalid(format!("{path} resolves to a path that is not valid UTF-8"))
+            })?;
             Ok((origin(real, directory), 0))
         }
         VolumeId::Unknown => {

@@ -175,7 +175,7 @@ impl tonic::server::UnaryService<Bytes> for UnaryCall {
 
     fn call(&mut self, request: Request<Bytes>) -> Self::Future {
         let Ok(permit) = Arc::clone(&self.calls).try_acquire_owned() else {
-            return Box::pin(std::future::ready(Err(Status::unavailable("too many calls are running"))));
+            return Box::pin(std::future::ready(Err(Status::unavailable("too many concurrent calls"))));
         };
         let path = self.path;
         let running = (self.handler)(request.into_inner());

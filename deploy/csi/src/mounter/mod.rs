@@ -76,7 +76,7 @@ pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
         tokio::select! {
             accepted = listener.accept() => {
                 if let Err(error) = async { mounter.answer(&accepted?.0).await }.await {
-                    tracing::warn!(%error, "cannot answer the node plugin");
+                    tracing::warn!(%error, "cannot reply to the node plugin");
                     tokio::time::sleep(CHECK_INTERVAL).await;
                 }
             }

@@ -28,7 +28,7 @@ pub(super) fn bind(source: &Mounted, target: &Path, is_read_only: bool) -> io::R
     // If the mount has just disappeared, this finds the empty directory underneath it.
     let found = statx(&tree, "", AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC, StatxFlags::empty())?;
     if format!("{}:{}", found.stx_dev_major, found.stx_dev_minor) != source.device() {
-        return Err(io::Error::other("the mount of the volume has just ended"));
+        return Err(io::Error::other("the volume has just been unmounted"));
     }
     // The flag must be set first: a later change would not reach the copies of the mount in other namespaces.
     if is_read_only {

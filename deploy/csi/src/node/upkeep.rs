@@ -108,7 +108,7 @@ async fn repair(volume: &NodeVolume) -> Result<(), Status> {
     let before = record.clone();
     record.targets.retain(|target, _| device_at(&table, target).is_some() || !is_missing(target));
     if record.targets.is_empty() && is_missing(&record.staging) {
-        tracing::info!(volume = record.id, "the kubelet has forgotten the volume; unmounting it");
+        tracing::info!(volume = record.id, "the kubelet no longer tracks the volume; unmounting it");
         return volume.dismantle().await;
     }
     let mountpoint = volume.folder.mountpoint();

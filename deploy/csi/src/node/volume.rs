@@ -212,7 +212,7 @@ impl NodeVolume {
                 found.is_ours() && (found.source == mount.source || record.targets.contains_key(&target));
             if !is_of_volume || found.read_only != is_read_only {
                 return Err(Status::already_exists(
-                    "the target has another mount, or one with other options",
+                    "the target path is already mounted from another volume or with different options",
                 ));
             }
         }
@@ -246,7 +246,7 @@ impl NodeVolume {
             Err(error)
                 if matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem) =>
             {
-                tracing::warn!(group, %error, "the volume's login may not change the group of its directory");
+                tracing::warn!(group, %error, "the volume's login is not permitted to change the group of its directory");
                 Ok(())
             }
             given => given.map_err(|error| Status::unavailable(format!("cannot set the group: {error}"))),

@@ -171,5 +171,5 @@ fn missing(map: &pb::ClusterMapReply, disks: usize, buckets: &[String]) -> Optio
         !service.address.is_empty() && !eggs_proto::flags::is_bucket(service.flags)
     };
     let known = map.block_services.iter().filter(is_disk).count();
-    (known < disks).then(|| format!("{known} of {disks} disks are known"))
+    (known < disks).then(|| format!("{known} of {disks} disks have registered"))
 }

@@ -84,8 +84,8 @@ fn moved_disks_are_tracked_and_new_ones_added() {
     for (given, refusal) in [
         (vec![empty("/c"), empty("/c")], "/c: it is given twice"),
         (vec![empty("/a/c")], "/a/c: /a is a disk, too"),
-        (vec![empty("/data/c")], "/data/c: it is in the data directory"),
-        (vec![empty("/")], "/: the data directory must not be in a disk"),
+        (vec![empty("/data/c")], "/data/c: it is inside the data directory"),
+        (vec![empty("/")], "/: the data directory must not be inside a disk's directory"),
         (vec![disk("/c", 2)], "/c: it is the same disk as /b"),
         (vec![foreign()], "/c: it is a disk of another cluster"),
         (vec![Site { is_writable: false, ..empty("/c") }], "/c: this user cannot write"),

@@ -77,7 +77,7 @@ async fn preview(
     caller: DashboardCaller,
     Params(action): Params<ClusterAction>,
 ) -> Result<Json<ActionPreview>> {
-    caller.who.need(Role::Reader, "looking at the cluster")?;
+    caller.who.need(Role::Reader, "viewing the cluster")?;
     Ok(Json(compute_preview(&caller, &action).await?.0))
 }
 
@@ -199,7 +199,8 @@ fn of_host(after: &mut ClusterMapReply, host: &str, drains: bool) -> Result<Acti
     stores.for_each(|store| store.draining = drains);
     let command = format!("eggsctl drain {}", eggs_trees::path::quoted(host));
     if !drains {
-        let effects = vec![format!("{host} gets replicas of metadata again, and its disks take new blocks.")];
+        let effects =
+            vec![format!("{host} receives metadata replicas again, and its disks accept new blocks.")];
         let title = format!("Put {host} back into use");
         return Ok(ActionPreview {
             title,
@@ -217,13 +218,13 @@ fn of_host(after: &mut ClusterMapReply, host: &str, drains: bool) -> Result<Acti
             "Other hosts take over its {} of metadata. Files stay available meanwhile.",
             replicas(left.replicas)
         ),
-        format!("Its disks take no new blocks. They keep their {} until you drain them, too.", bytes(used)),
+        format!("Its disks accept no new blocks. They keep their {} until you drain them, too.", bytes(used)),
     ];
     let mut effect =
         ActionPreview { title: format!("Drain {host}"), effects, command, ..ActionPreview::default() };
     if left.stuck > 0 {
         effect.warn(&format!(
-            "No other host can take {}, so the drain waits until you add one.",
+            "No other host can take over {}, so the drain waits until you add a host.",
             replicas(left.stuck)
         ));
     }
@@ -245,7 +246,7 @@ fn of_disk(
             format!("Drain {name}"),
             format!("eggsctl disk drain {id}"),
             vec![
-                format!("The disk takes no new blocks, and janitors move its {used} to other disks."),
+                format!("The disk accepts no new blocks, and janitors move its {used} to other disks."),
                 "Its blocks stay readable meanwhile. The disk can be taken out once it is empty.".to_owned(),
             ],
         ),
@@ -256,7 +257,7 @@ fn of_disk(
                 format!("The cluster removes this disk, and rebuilds its {used} from other disks."),
                 format!("Until that is done, you can lose: {}.", Safety::of(after)),
                 format!(
-                    "Then put a new disk into {}, and run `eggsctl disk replace {id}` there. For another directory, use `eggsctl disk add`.",
+                    "Then mount a new disk at {}, and run `eggsctl disk replace {id}` on that host. To use another directory, run `eggsctl disk add`.",
                     host(disk)
                 ),
             ],
@@ -269,7 +270,7 @@ fn of_disk(
         _ => (
             format!("Put {name} back into use"),
             format!("eggsctl disk drain --undo {id}"),
-            vec!["The disk takes new blocks again. Blocks that were moved stay where they are.".to_owned()],
+            vec!["The disk accepts new blocks again. Blocks that were moved stay where they are.".to_owned()],
         ),
     };
     if matches!(verb, Verb::DrainDisk | Verb::RemoveDisk) {
@@ -300,7 +301,7 @@ fn refusal(map: &ClusterMapReply, disk: &BlockServiceInfo, verb: Verb) -> Option
         || emptying(map).iter().any(|(info, state)| info.id == disk.id && *state == Emptying::Empty);
     match verb {
         Verb::RemoveDisk if flags::is_bucket(disk.flags) => {
-            Some("Files may be only in this bucket. Drain it instead.")
+            Some("Some files may exist only in this bucket. Drain it instead.")
         }
         Verb::ForgetDisk if !is_empty() => Some("The disk is not empty. Drain or remove it first."),
         Verb::ForgetDisk if disk.flags & (flags::STALE | flags::LOST) == 0 => {

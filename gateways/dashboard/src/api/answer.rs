@@ -74,7 +74,7 @@ pub(super) fn routes() -> Routes {
 }
 
 async fn answer(State(state): State<Arc<DashboardState>>, who: RequestSender) -> Result<Json<Value>> {
-    who.need(Role::Reader, "looking at the cluster")?;
+    who.need(Role::Reader, "viewing the cluster")?;
     let mut last = state.api.answer.0.lock().await;
     if let Some((_, answer)) = last.answer.as_ref().filter(|(made, _)| made.elapsed() < FRESH_FOR) {
         return Ok(Json(answer.clone()));
@@ -127,19 +127,23 @@ fn judge(map: &ClusterMapReply, trouble: Option<&str>, found: &[Finding]) -> (Sa
     let title = |kind| Some(found.iter().find(|finding| finding.kind == kind)?.title.clone());
     let files = |number| count(number, "file", "files");
     let (verdict, headline, detail) = if let Some(why) = trouble {
-        (SafetyVerdict::Unavailable, "the cluster does not answer".to_owned(), why.to_owned())
+        (SafetyVerdict::Unavailable, "the cluster is not responding".to_owned(), why.to_owned())
     } else if let Some(lost) = title(Kind::DataLost) {
         (SafetyVerdict::Lost, "some files are damaged".to_owned(), lost)
     } else if let Some(worst) = found.iter().find(|worst| worst.state == Health::Unavailable) {
         (SafetyVerdict::Unavailable, "some files cannot be reached".to_owned(), worst.text.clone())
     } else if at_risk.unreadable > 0 {
         let headline = format!("{} cannot be read", files(at_risk.unreadable));
-        (SafetyVerdict::Unavailable, headline, "bring back the disks that are down".to_owned())
+        (SafetyVerdict::Unavailable, headline, "bring the offline disks back online".to_owned())
     } else if let Some(bucket) = unreadable(map).find(|info| flags::is_bucket(info.flags) && info.blocks > 0)
     {
         // The safety model counts only disks.
         let headline = format!("files that are only in {} cannot be read", bucket.path);
-        (SafetyVerdict::Unavailable, headline, "they can be read again once the bucket is reached".to_owned())
+        (
+            SafetyVerdict::Unavailable,
+            headline,
+            "they can be read again once the bucket is reachable".to_owned(),
+        )
     } else if at_risk.files > 0 {
         let headline = format!("no redundancy is left in {}", files(at_risk.files));
         (SafetyVerdict::AtRisk, headline, "do not take any more disks offline".to_owned())
@@ -152,11 +156,11 @@ fn judge(map: &ClusterMapReply, trouble: Option<&str>, found: &[Finding]) -> (Sa
             // This state lasts for a few seconds after each change to the disks.
             Err(Unknown::Shards(shards)) => {
                 let detail = format!("{} still counting", count(shards.into(), "shard is", "shards are"));
-                (SafetyVerdict::Unknown, "checking what you can lose".to_owned(), detail)
+                (SafetyVerdict::Unknown, "checking how many failures can be tolerated".to_owned(), detail)
             }
             Err(Unknown::Upgrade) => (
                 SafetyVerdict::Unknown,
-                "it is not known yet what you can lose".to_owned(),
+                "it is not yet known how many failures can be tolerated".to_owned(),
                 safety.to_string(),
             ),
             Ok(Spare { disks: Some(0), .. }) if lacks_blocks(map) => {

@@ -198,7 +198,9 @@ async fn upload(
 ) -> Result<Json<Value>> {
     caller.who.need_anywhere(Role::Writer, "uploading")?;
     if request.headers().contains_key(header::CONTENT_RANGE) || path.0.means_directory() {
-        return Err(ApiErrorCode::Invalid.with("PUT stores one whole file"));
+        return Err(
+            ApiErrorCode::Invalid.with("PUT can only upload a whole file, not a range or a directory")
+        );
     }
     // Check early, because otherwise the upload would be refused only after its last byte.
     if !replace && caller.client.resolve(&path.0).await.is_ok() {

@@ -88,9 +88,8 @@ impl Observer for MatchCollector {
 /// Builds the search pattern. Only `*` and `?` are wildcards, so that users can find names with brackets.
 fn pattern(text: &str) -> Result<Pattern> {
     if text.is_empty() || text.len() > TEXT_BYTES_MAX {
-        return Err(
-            ApiErrorCode::Invalid.with(format_args!("a search needs a text of 1 to {TEXT_BYTES_MAX} bytes"))
-        );
+        return Err(ApiErrorCode::Invalid
+            .with(format_args!("the search text must be 1 to {TEXT_BYTES_MAX} bytes long")));
     }
     let mut glob = String::new();
     for letter in text.chars() {

@@ -74,9 +74,9 @@ async fn link(
     let role = new.role.map_or(who.highest_role(), TypedRole::role);
     who.need_anywhere(role, "such a link")?;
     if role < who.role() && !state.secret.gate().is_closed() {
-        return Err(
-            ApiErrorCode::Refused.with("this cluster is open, so no link can limit what a browser may do")
-        );
+        return Err(ApiErrorCode::Refused.with(
+            "this cluster is open (no login required), so a link cannot restrict a browser's permissions",
+        ));
     }
     // The requested role also limits any grants that the user receives later.
     let is_limited = new.role.is_some() && role < Role::Admin;
@@ -122,8 +122,9 @@ async fn pass_of_login(state: &DashboardState, pasted: &str) -> Result<Pass> {
     }
     state.passes.of_login(&login).await?.ok_or_else(|| {
         audit::refused(&access::Caller::known("browser", Role::Stranger), "dashboard", "logging in");
-        ApiErrorCode::Login
-            .with("this login is not valid here, or has expired: ask whoever runs the cluster for a new one")
+        ApiErrorCode::Login.with(
+            "this login is not valid here, or has expired: ask the cluster's administrator for a new one",
+        )
     })
 }
 

@@ -37,7 +37,10 @@ impl Surveys {
     async fn begin(&self, wait_max: Duration) -> Result<SurveyPermit> {
         match timeout(wait_max, Arc::clone(&self.0).acquire_owned()).await {
             Ok(Ok(permit)) => Ok(SurveyPermit { _permit: permit }),
-            _ => Err(ApiErrorCode::Busy.with("too many totals, timelines and comparisons at a time")),
+            _ => {
+                Err(ApiErrorCode::Busy
+                    .with("too many concurrent requests for totals, timelines or comparisons"))
+            }
         }
     }
 }

@@ -136,7 +136,7 @@ pub(crate) async fn plan(
 }
 
 fn busy() -> Error {
-    ApiErrorCode::Busy.with("too many zips at a time")
+    ApiErrorCode::Busy.with("too many concurrent zip downloads")
 }
 
 impl Zip {
@@ -177,7 +177,8 @@ impl Zip {
         // Refuse duplicate paths, because a file could otherwise be unpacked through a symbolic link.
         if let Some(twins) = zip.members.windows(2).find(|pair| pair[0].path == pair[1].path) {
             let path = escape(&twins[0].path);
-            return Err(ApiErrorCode::Refused.with(format_args!("two names would both be {path} in a zip")));
+            return Err(ApiErrorCode::Refused
+                .with(format_args!("two entries would have the same path {path} in the zip")));
         }
         let is_missing = |name: &&Bytes| {
             let path = write::safe_path(name);

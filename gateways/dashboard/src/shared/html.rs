@@ -19,7 +19,7 @@ use crate::error::ApiErrorCode;
 /// Renders an error page from the code alone. Error messages may contain paths, so visitors never see them.
 pub(super) fn refusal(code: ApiErrorCode) -> Response {
     let (status, words) = match code {
-        ApiErrorCode::NotKept => (StatusCode::GONE, "The files of that time are no longer kept."),
+        ApiErrorCode::NotKept => (StatusCode::GONE, "Files from that point in time are no longer kept."),
         ApiErrorCode::Busy => {
             (StatusCode::TOO_MANY_REQUESTS, "There are too many requests. Try again in a moment.")
         }
@@ -31,7 +31,7 @@ pub(super) fn refusal(code: ApiErrorCode) -> Response {
         }
         _ => (
             StatusCode::NOT_FOUND,
-            "This link has ended, or there is no such file. Ask its sender for a new one.",
+            "This link is no longer valid, or there is no such file. Ask its sender for a new one.",
         ),
     };
     (status, document("Not available", &format!("<h1>Not available</h1>\n<p>{words}</p>\n"))).into_response()
@@ -39,8 +39,7 @@ pub(super) fn refusal(code: ApiErrorCode) -> Response {
 
 /// Makes the browser prompt for the password. The page itself is shown only if the user cancels the prompt.
 pub(super) fn password_wanted(token: &str) -> Response {
-    let body = "<h1>Password needed</h1>\n<p>Reload this page, and type the password that you got from the sender, with any user name. \
-                If it is refused, the link may have ended.</p>\n";
+    let body = "<h1>Password needed</h1>\n<p>Reload this page, and type the password that you got from the sender, with any user name. If it is refused, the link may no longer be valid.</p>\n";
     // Browsers remember one password for each realm.
     let realm = blake3::hash(token.as_bytes()).to_hex();
     let challenge = [(WWW_AUTHENTICATE, format!("Basic realm=\"link {}\"", &realm[..8]))];

@@ -56,7 +56,7 @@ pub(super) fn as_file(entry: &Entry) -> Option<&Metadata> {
 }
 
 fn missing() -> Error {
-    ApiErrorCode::NotFound.with("the link has ended, or does not include this path")
+    ApiErrorCode::NotFound.with("the link is no longer valid, or does not include this path")
 }
 
 impl ShareLinkVisit {
@@ -104,7 +104,9 @@ impl ShareLinkVisit {
         // After a grant is revoked, the directory may still be visible because it leads to another of the
         // creator's grants.
         if !self.view.client().reads_all_of(found).await? {
-            return Err(ApiErrorCode::Forbidden.with("the creator of the link may no longer read this"));
+            return Err(
+                ApiErrorCode::Forbidden.with("the link's creator no longer has permission to read this")
+            );
         }
         for name in names {
             found = self.child(found, name).await?;

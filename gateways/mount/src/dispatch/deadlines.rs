@@ -34,7 +34,8 @@ pub(crate) async fn enforce_deadlines(mount: Weak<RunningMount>) {
         let now = Instant::now();
         for waiter in mount.waiting.overdue(now) {
             let path = waiter.node.map_or_else(|| "?".to_owned(), |node| mount.path(node));
-            let why = format!("no answer for {:.0} s", waiter.responder.received_at.elapsed().as_secs_f64());
+            let why =
+                format!("no response for {:.0} s", waiter.responder.received_at.elapsed().as_secs_f64());
             mount.error_log.note(waiter.what, &path, why);
             waiter.responder.send(Err(Errno::TIMEDOUT));
         }

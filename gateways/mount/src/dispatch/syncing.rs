@@ -61,7 +61,7 @@ impl RunningMount {
         {
             let place = NameInDir { directory, name };
             let path = self.names().path_at(&place);
-            tracing::error!(%path, %error, is_buried = buried_as.is_some(), "a queued change was refused");
+            tracing::error!(%path, %error, is_buried = buried_as.is_some(), "a queued change was rejected");
             self.error_log.note("queued change", &path, &error);
             let errno = errno(&error);
             late.unreported = Some(if errno == Errno::NOSPC { errno } else { Errno::IO });

@@ -66,7 +66,7 @@ impl RequestReaderGate {
             }
         };
         if let Err(error) = std::thread::Builder::new().name("eggs-wake".to_owned()).spawn(wake) {
-            tracing::warn!(%error, "cannot start a thread, so a last request may fail");
+            tracing::warn!(%error, "cannot start a thread, so a final request to the mount may fail");
         }
     }
 }

@@ -234,7 +234,7 @@ fn flags(opened: Opened) -> FopenFlags {
 fn send_names(mut to: ReplyDirectory, names: &[Named]) {
     for Named { name, node, kind, special_file, offset, .. } in names {
         if to.add(INodeNo(node.0), *offset, file_type(*kind, *special_file), OsStr::from_bytes(name)) {
-            tracing::error!("a page of a directory does not fit its reply");
+            tracing::error!("a page of directory entries does not fit in the reply buffer");
             break;
         }
     }
@@ -251,7 +251,7 @@ fn send_names_plus(mut to: ReplyDirectoryPlus, names: &[Named]) {
         let name = OsStr::from_bytes(name);
         let generation = entry.as_ref().map_or(Generation(0), |entry| generation(&entry.shown));
         if to.add(INodeNo(node.0), *offset, name, &believed, &attributes, generation) {
-            tracing::error!("a page of a directory does not fit its reply");
+            tracing::error!("a page of directory entries does not fit in the reply buffer");
             break;
         }
     }

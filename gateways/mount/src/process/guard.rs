@@ -28,7 +28,7 @@ pub fn guard(mountpoint: &Path) -> Result<PathBuf, Unfit> {
     match check_directory(&place) {
         // Mount anyway, because otherwise all other programs would write to the directory as well.
         Err(Unfit::NotEmpty) => {
-            tracing::warn!(mountpoint = %place.display(), "the mount hides files that were written below it");
+            tracing::warn!(mountpoint = %place.display(), "the mount hides files that were written to the underlying directory");
         }
         Err(error) => return Err(error),
         Ok(()) => {

@@ -48,7 +48,7 @@ pub(crate) fn clear(mountpoint: &Path, mut was_mounted: bool) -> Result<(), Unfi
         // A program has already written to the underlying directory. Mount anyway, or all other programs
         // would write there as well.
         Err(Unfit::NotEmpty) if was_mounted => {
-            tracing::warn!(mountpoint = %mountpoint.display(), "the mount hides files that were written below it");
+            tracing::warn!(mountpoint = %mountpoint.display(), "the mount hides files that were written to the underlying directory");
             Ok(())
         }
         checked => checked,
@@ -78,7 +78,7 @@ pub(crate) fn is_left_behind(mountpoint: &Path) -> Result<bool, Unfit> {
 pub fn outside_mounts(place: &Path, mountpoint: &Path) -> io::Result<PathBuf> {
     let check = |path: &Path| {
         let is_ours = path.starts_with(mountpoint) || Mounted::over(path)?.is_some_and(|over| over.is_ours());
-        if is_ours { Err(io::Error::other("it is in a mount of a cluster")) } else { Ok(()) }
+        if is_ours { Err(io::Error::other("it is inside an EggsFS mount")) } else { Ok(()) }
     };
     let path = std::path::absolute(place)?;
     // Check the path before resolving it, because accessing a mount could block forever.

@@ -166,7 +166,7 @@ impl PendingMount {
             clear(&self.mountpoint, true).ok()?;
             let mounted = former.mount_again(&self.mountpoint, options);
             mounted
-                .inspect_err(|error| tracing::warn!(%error, "copies of the former mount are lost"))
+                .inspect_err(|error| tracing::warn!(%error, "bind mounts of the previous mount, such as those in containers, no longer work"))
                 .ok()?;
         }
         Some(incarnation)

@@ -15,7 +15,7 @@ use super::record::{Progress, Running};
 pub enum UmountError {
     #[error("{0}")]
     Io(#[from] io::Error),
-    #[error("no directory of a cluster is mounted there")]
+    #[error("no EggsFS directory is mounted there")]
     NotMounted,
     /// The mount is in use. Lists the programs using it that are visible, as [`users`] names them.
     #[error("in use by {}", if .0.is_empty() { "other programs".to_owned() } else { .0.join(", ") })]
@@ -54,7 +54,10 @@ pub async fn umount(
     match tokio::time::timeout(store_within, running.store_closed()).await {
         Ok(Some(Progress::Lost(reason))) => return Err(UmountError::NotStored(reason)),
         Ok(Some(_)) => {
-            tracing::info!(process = running.pid, "the process keeps serving copies of the mount");
+            tracing::info!(
+                process = running.pid,
+                "the process keeps running to serve bind mounts of this mount"
+            );
             return Ok(());
         }
         Ok(None) => {}

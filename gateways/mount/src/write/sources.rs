@@ -144,7 +144,7 @@ impl ContentSources {
         let versions: Vec<InodeId> = others.chain(more).chain([self.base.inode]).collect();
         for version in versions {
             if let Err(error) = self.base.client.hold_files(&[version]).await {
-                tracing::debug!(%version, %error, "cannot send a keep-alive for an open file, so it may be collected");
+                tracing::debug!(%version, %error, "cannot send a keep-alive for an open file, so it may be garbage-collected");
             }
         }
     }

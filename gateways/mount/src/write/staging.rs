@@ -339,7 +339,7 @@ impl Drop for StagedData {
 
 /// Converts a failure to read staged bytes into a client error.
 fn local(error: io::Error) -> MountCallError {
-    let what = "the disk of --cache-dir has lost written data".to_owned();
+    let what = "written data was lost on the --cache-dir disk".to_owned();
     MountCallError::Cluster(ClientError::Local { what, error: Arc::new(error) })
 }
 

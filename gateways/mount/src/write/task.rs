@@ -541,7 +541,7 @@ impl WritableFileTask {
         if let Some(FileNameChange::Renamed(place)) = change {
             // The writer of a stream cannot move to another name.
             if let Err(errno) = self.ask(|core| core.prepare_hole(&(0..0))).await {
-                tracing::debug!(errno = errno.0, "renamed with a stream that has failed");
+                tracing::debug!(errno = errno.0, "renamed a file whose streaming upload has failed");
             }
             self.place = place;
         }
@@ -554,7 +554,7 @@ impl WritableFileTask {
         let removed = async { directory?.unlink_expected(&self.place.name, self.sources.base.inode).await };
         if let Err(error) = removed.await {
             let file = String::from_utf8_lossy(&self.place.name);
-            tracing::warn!(%file, %error, "cannot remove the empty file of a killed writer");
+            tracing::warn!(%file, %error, "cannot remove the empty file left by a killed writer");
         }
         // A program may have looked up the name in the meantime.
         self.must_reread = true;

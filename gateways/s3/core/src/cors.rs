@@ -120,7 +120,7 @@ fn check(rule: &CorsBucketRule, listed: &[String]) -> Result<()> {
             refuse!(InvalidRequest, "the origin {origin:?} has more than one *");
         }
         if !is_listed(listed, origin) {
-            refuse!(InvalidRequest, "the origin {origin:?} is not within the gateway's --cors-origin");
+            refuse!(InvalidRequest, "the origin {origin:?} is not allowed by the gateway's --cors-origin");
         }
     }
     Ok(())

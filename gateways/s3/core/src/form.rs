@@ -77,7 +77,10 @@ impl PostForm {
         let filename = path.rsplit(['/', '\\']).next().unwrap_or_default();
         let count: usize = self.fields.values().map(|value| value.matches(FILENAME).count()).sum();
         if count * filename.len() > FIELDS_BYTES_MAX {
-            refuse!(MaxPostPreDataLengthExceededError, "the fields repeat the name of the file too often");
+            refuse!(
+                MaxPostPreDataLengthExceededError,
+                "the form's fields reference the file name too many times"
+            );
         }
         self.fields.values_mut().for_each(|value| *value = value.replace(FILENAME, filename));
         Ok(self)

@@ -115,7 +115,7 @@ const OPERATIONS: &[(&str, bool, &[&str])] = &[
 const ALTERNATIVES: [(&str, &str); 5] = [
     (
         "acl grant policy publicaccess ownership",
-        "rights belong to directories; use `eggsctl grant USER DIR ROLE`, with the user anonymous for public access",
+        "permissions are set on directories; use `eggsctl grant USER DIR ROLE`, with the user anonymous for public access",
     ),
     ("encryption", "put the cluster's disks on LUKS, or encrypt in the client"),
     ("replication", "`eggsctl export add` copies a directory to another bucket"),

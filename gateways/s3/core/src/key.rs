@@ -45,7 +45,7 @@ fn name(text: &str) -> Result<Bytes> {
     if !is_name(text) {
         refuse!(
             InvalidArgument,
-            "keys are paths: each name between slashes must have 1 to {NAME_BYTES_MAX} bytes, none of them 0 or 1, and must not be ., .. or {UPLOADS}"
+            "keys are paths: each name between slashes must be 1 to {NAME_BYTES_MAX} bytes long, must not contain the bytes 0x00 or 0x01, and must not be ., .. or {UPLOADS}"
         );
     }
     Ok(Bytes::copy_from_slice(text.as_bytes()))

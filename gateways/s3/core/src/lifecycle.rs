@@ -179,7 +179,7 @@ impl Configuration {
         if configuration.to_xattr().1.len() > NOTE_BYTES_MAX {
             refuse!(
                 InvalidArgument,
-                "the rules of a bucket may take at most {NOTE_BYTES_MAX} bytes: use fewer rules"
+                "a bucket's lifecycle rules must not exceed {NOTE_BYTES_MAX} bytes: use fewer rules"
             );
         }
         Ok(configuration)

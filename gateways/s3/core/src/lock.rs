@@ -176,7 +176,7 @@ pub fn check_supported(mode: Option<&str>) -> Result<()> {
     if mode == Some(GOVERNANCE) {
         refuse!(
             NotImplemented,
-            "the mode GOVERNANCE is not supported; use COMPLIANCE, or a legal hold for a lock that can be ended"
+            "the mode GOVERNANCE is not supported; use COMPLIANCE, or a legal hold for a lock that can be removed"
         );
     }
     Ok(())
@@ -184,7 +184,7 @@ pub fn check_supported(mode: Option<&str>) -> Result<()> {
 
 fn in_future(until: Time, now: Time) -> Result<Time> {
     if until <= now || until > UNTIL_MAX {
-        refuse!(InvalidArgument, "the date of a retention must be in the future, and before the year 2262");
+        refuse!(InvalidArgument, "the retain-until date must be in the future, and before the year 2262");
     }
     Ok(until)
 }

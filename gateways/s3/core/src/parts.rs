@@ -76,7 +76,9 @@ pub fn copied_range(header: Option<&str>, size: u64) -> Result<Range<u64>> {
     let ends = header.strip_prefix("bytes=").and_then(|range| range.split_once('-'));
     match ends.and_then(|(first, last)| first.parse::<u64>().ok().zip(last.parse().ok())) {
         Some((first, last)) if first <= last && last < size => Ok(first..last + 1),
-        Some((first, last)) if first <= last => refuse!(InvalidRange, "the source has {size} bytes"),
+        Some((first, last)) if first <= last => {
+            refuse!(InvalidRange, "the range is beyond the end of the source, which is {size} bytes long")
+        }
         _ => refuse!(InvalidArgument, "x-amz-copy-source-range must have the form bytes=first-last"),
     }
 }

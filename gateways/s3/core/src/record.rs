@@ -162,7 +162,7 @@ impl Record {
         if headers.values().map(String::len).sum::<usize>() > HEADER_BYTES_MAX {
             refuse!(
                 RequestHeaderSectionTooLarge,
-                "an object keeps at most {HEADER_BYTES_MAX} bytes of headers"
+                "an object can store at most {HEADER_BYTES_MAX} bytes of headers"
             );
         }
         Ok(Record { headers, ..Record::default() })

@@ -182,7 +182,7 @@ impl Bucket {
                 Err(error) if error.is_exists() => {
                     return Err(s3_error!(
                         OperationAborted,
-                        "the version below this marker cannot be restored, because other files have the names of its key"
+                        "the version before this delete marker cannot be restored, because its key conflicts with other files"
                     ));
                 }
                 Err(error) if is_race(&error) => {}

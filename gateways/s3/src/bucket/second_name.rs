@@ -49,7 +49,12 @@ impl Bucket {
         let has_second = !chosen.reached.inode.is_file()
             && matches!(&second, Some(Ok(second)) if second.inode.is_file() && second.depth == directories.len());
         if chosen.reached.depth > directories.len() || has_second {
-            let too_long = || s3_error!(KeyTooLongError, "a directory has this name");
+            let too_long = || {
+                s3_error!(
+                    KeyTooLongError,
+                    "a directory has the same name, and the key is too long to be stored alongside it"
+                )
+            };
             let name = beside.ok_or_else(too_long)?;
             let reached = second.ok_or_else(too_long)??;
             match targets(&reached.directory, &chosen.name).await? {
@@ -87,7 +92,7 @@ pub(super) async fn targets(directory: &Directory, name: &Bytes) -> S3Result<(Na
 /// Returns the error for a key whose name, or a name along whose path, belongs to an entry that must not be
 /// changed (S3-7).
 pub(super) fn in_the_way() -> S3Error {
-    s3_error!(InvalidArgument, "a link or another file is in the way of this key")
+    s3_error!(InvalidArgument, "this key conflicts with a link or another file")
 }
 
 /// Moves an object to its second name, so that a directory can have the first. It does nothing if another
@@ -105,7 +110,7 @@ pub(super) async fn step_aside(directory: &Directory, name: &Bytes) -> S3Result<
         (NameTarget::Placeholder, _) => {
             return Err(s3_error!(
                 OperationAborted,
-                "a mount is writing a file that is in the way of this key"
+                "a mount is writing a file that conflicts with this key"
             ));
         }
         _ => return Err(in_the_way()),

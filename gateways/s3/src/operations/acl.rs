@@ -69,15 +69,16 @@ pub async fn put(call: &mut OperationContext, input: PutBucketAclInput) -> S3Res
     match acl {
         Acl::Private if !public::is_private(callers, &call.caller, directory).await? => Err(s3_error!(
             NotImplemented,
-            "an ACL cannot end public access: use `eggsctl revoke anonymous DIR`"
+            "an ACL cannot revoke public access: use `eggsctl revoke anonymous DIR`"
         )),
         Acl::PublicRead if public::of(callers, &call.caller, directory).await? == Public::Nothing => {
             Err(public::not_public())
         }
         Acl::Private | Acl::PublicRead => Ok(PutBucketAclOutput {}),
-        Acl::Other => {
-            Err(s3_error!(NotImplemented, "an ACL cannot give rights: use `eggsctl grant USER DIR ROLE`"))
-        }
+        Acl::Other => Err(s3_error!(
+            NotImplemented,
+            "an ACL cannot grant permissions: use `eggsctl grant USER DIR ROLE`"
+        )),
     }
 }
 

@@ -101,7 +101,9 @@ pub async fn create(call: &mut OperationContext, input: CreateBucketInput) -> S3
             FIRST_REGION => Ok(made),
             _ => Err(s3_error!(BucketAlreadyOwnedByYou, "the bucket exists")),
         },
-        Err(error) if error.is_exists() => Err(s3_error!(BucketAlreadyExists, "a file has this name")),
+        Err(error) if error.is_exists() => {
+            Err(s3_error!(BucketAlreadyExists, "a file with this name already exists"))
+        }
         Err(error) => Err(error).s3(),
     }
 }
@@ -129,7 +131,7 @@ pub async fn delete(call: &mut OperationContext, input: DeleteBucketInput) -> S3
 fn not_empty() -> S3Error {
     s3_error!(
         BucketNotEmpty,
-        "the bucket has objects, or files that are not objects, such as links and files that a mount has not finished"
+        "the bucket contains objects, or files that are not objects, such as links and files that a mount has not finished writing"
     )
 }
 

@@ -207,7 +207,11 @@ fn describe(
         ..Record::default()
     };
     if input.mpu_object_size.is_some_and(|size| size != record.of.0.cast_signed()) {
-        return Err(s3_error!(InvalidRequest, "the parts have {} bytes", record.of.0));
+        return Err(s3_error!(
+            InvalidRequest,
+            "the specified object size does not match the parts, which total {} bytes",
+            record.of.0
+        ));
     }
     let claims = Claims::of(&call.headers)?;
     let mut values = Vec::new();
@@ -241,7 +245,7 @@ fn describe(
         if !claimed.is_none_or(is_same)
             || input.checksum_type.as_ref().is_some_and(|asked| asked.as_str() != kind)
         {
-            return Err(s3_error!(BadDigest, "the object would have a different checksum"));
+            return Err(s3_error!(BadDigest, "the specified checksum does not match the assembled object"));
         }
         record.sum = Some(sum);
     }

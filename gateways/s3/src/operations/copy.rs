@@ -204,7 +204,7 @@ async fn write(
         if !borrows && size > put::BODY_BYTES_MAX {
             return Err(s3_error!(
                 InvalidRequest,
-                "these bytes must be copied, and one request copies at most 5 GiB"
+                "the source's data cannot be shared and must be copied, but one request can copy at most 5 GiB"
             ));
         }
         let (_, span_limit) = reserved.insert(reserve(call, &place.directory, borrows, size).await?);

@@ -173,7 +173,7 @@ fn stored_headers(call: &mut OperationContext, key: &str, object: &Object) -> S3
 }
 
 fn unsatisfiable(size: u64) -> S3Error {
-    let mut error = s3_error!(InvalidRange, "the object has {size} bytes");
+    let mut error = s3_error!(InvalidRange, "the range cannot be satisfied: the object is {size} bytes long");
     let headers = [(CONTENT_RANGE, format!("bytes */{size}")), (CONTENT_TYPE, "application/xml".to_owned())];
     error.set_headers(
         headers.into_iter().filter_map(|(name, value)| Some((name, value.parse().ok()?))).collect(),

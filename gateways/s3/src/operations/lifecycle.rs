@@ -123,7 +123,7 @@ fn check_supported(rule: &LifecycleRule) -> S3Result<()> {
         || rule.noncurrent_version_transitions.iter().flatten().next().is_some();
     let noncurrent = rule.noncurrent_version_expiration.as_ref();
     let instead = if has_transitions {
-        "transitions are not supported; the policies cloud and local move old files to a bucket"
+        "transitions are not supported; use the `cloud` and `local` policies to move old files to a bucket"
     } else if filter.tag.is_some() || and.tags.is_some_and(|tags| !tags.is_empty()) {
         "a filter by tags is not supported; give these objects a prefix of their own"
     } else if sizes.iter().any(Option::is_some) {

@@ -242,7 +242,7 @@ impl LockableVersion {
         let Some(version) = found.version else {
             return Err(s3_error!(
                 InvalidRequest,
-                "a directory, or a file of a snapshot, has no object lock"
+                "object lock does not apply to directories or to files in a snapshot"
             ));
         };
         if !version.state().is_locked(Internal(&call.caller.client).lock_date()) {

@@ -96,7 +96,7 @@ async fn end(uploads: &Directory, upload: &Directory, name: &[u8]) -> S3Result<(
             removed => return if_found(removed).map(drop),
         }
     }
-    Err(s3_error!(SlowDown, "parts of this upload keep arriving"))
+    Err(s3_error!(SlowDown, "the upload cannot be removed while parts are still being uploaded"))
 }
 
 /// Removes uploads, oldest first, until it reaches one that should stay.

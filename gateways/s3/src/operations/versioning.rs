@@ -47,7 +47,7 @@ fn asked_change(configuration: &VersioningConfiguration) -> S3Result<VersioningC
         Some(MFADelete::ENABLED) => {
             return Err(s3_error!(
                 NotImplemented,
-                "MFA delete is not supported; object lock protects versions"
+                "MFA delete is not supported; use object lock to protect versions"
             ));
         }
         Some(_) => return Err(s3_error!(MalformedXML, "MfaDelete must be Enabled or Disabled")),
@@ -66,7 +66,7 @@ fn needs_admin(bucket: &Bucket) -> S3Error {
     let root = String::from_utf8_lossy(&key.root_path);
     let path = format!("{}/{}", root.trim_end_matches('/'), String::from_utf8_lossy(&bucket.name));
     let command = admin_command(&key.user, &path);
-    s3_error!(AccessDenied, "this needs the role admin in the bucket; `{command}` gives that role")
+    s3_error!(AccessDenied, "this requires the admin role on the bucket; `{command}` grants that role")
 }
 
 pub(super) fn admin_command(user: &str, path: &str) -> String {

@@ -38,7 +38,11 @@ impl Checker<'_> {
             ("locks", self.meta.claims, self.sum_of(&[schema::LOCKS], of_file)?),
             ("keys", self.meta.keys, self.sum_of(&[schema::NAMED], |_| 1)?),
         ] {
-            self.require(counted == found, "LE-4", format_args!("{found} {what} are counted as {counted}"));
+            self.require(
+                counted == found,
+                "LE-4",
+                format_args!("there are {found} {what}, but the recorded count is {counted}"),
+            );
         }
         Ok(())
     }
@@ -51,11 +55,11 @@ impl Checker<'_> {
         self.require(
             files == row.files,
             "LE-4",
-            format_args!("{what} counts {files} files as {}", row.files),
+            format_args!("{what} has {files} files, but the recorded count is {}", row.files),
         );
         let key = self.try_get_row::<pb::KeyRow>(&schema::named_key(InodeId(row.directory), &row.name))?;
         let has_key = key.is_some_and(|key| (key.number, key.lifetime_ms) == (id, row.lifetime_ms));
-        self.require(row.directory == 0 || has_key, "LE-4", format_args!("{what} has lost its key"));
+        self.require(row.directory == 0 || has_key, "LE-4", format_args!("the key of {what} is missing"));
         Ok(())
     }
 
@@ -98,7 +102,7 @@ impl Checker<'_> {
             format_args!("{what} is newer than the last change"),
         );
         let lives = row.lifetime_ms == 0 || self.exists(&schema::lease_key(row.number))?;
-        self.require(lives, "LE-4", format_args!("{what} has outlived its lease"));
+        self.require(lives, "LE-4", format_args!("{what} still exists, but its lease does not"));
         Ok(())
     }
 

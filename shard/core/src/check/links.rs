@@ -17,8 +17,8 @@ impl Checker<'_> {
         let version = self.try_get_row::<pb::FileRow>(&schema::file_key(InodeId(edge.target)))?;
         let wrong = match row.links {
             links if links < row.named_links => "has more names than links",
-            0 if row.visit == 0 => "has no links, and is not being collected",
-            1.. if version.is_none_or(|version| version.anchor != id.0) => "has links, and no version",
+            0 if row.visit == 0 => "has no links, but is not scheduled for collection",
+            1.. if version.is_none_or(|version| version.anchor != id.0) => "has links, but no version",
             _ => return Ok(()),
         };
         self.find_in_links(format!("anchor {id} {wrong}"));
@@ -36,7 +36,7 @@ impl Checker<'_> {
             if row.named { counts.named_links } else { counts.links.saturating_sub(counts.named_links) };
         if counted == 0 {
             self.find_in_links(format!(
-                "link {id} leads to anchor {anchor}, which is gone or does not count it"
+                "link {id} points to anchor {anchor}, which does not exist or does not count the link"
             ));
         }
         Ok(())

@@ -47,7 +47,10 @@ impl Checker<'_> {
                 && let Some(published) = self.try_get_row::<pb::FileRow>(&schema::file_key(borrower))?
                 && published.lenders.iter().any(|lender| row.lenders.contains(lender))
             {
-                self.find_ln(2, format_args!("file {borrower} needs a loan that is listed as garbage"));
+                self.find_ln(
+                    2,
+                    format_args!("file {borrower} needs a shared reference that is listed as garbage"),
+                );
             }
             return Ok(());
         }
@@ -89,7 +92,7 @@ impl Checker<'_> {
             let row = pb::PiecesRow::decode(value).unwrap_or_default();
             has_gap |= row.offset != found.size;
             for piece in &row.pieces {
-                let size = sizes.get(&piece.lender).ok_or("refers to a lender that is not listed");
+                let size = sizes.get(&piece.lender).ok_or("refers to a source file that is not listed");
                 let why = size.and_then(|&size| pieces::validate(piece, size)).err();
                 wrong = wrong.or(why.map(|why| (found.size, why)));
                 unused.remove(&piece.lender);
@@ -103,7 +106,10 @@ impl Checker<'_> {
         if let Some(&lender) = unused.first() {
             self.find_ln(
                 2,
-                format_args!("file {file} has a loan of {}, and no piece of it", InodeId(lender)),
+                format_args!(
+                    "file {file} has a shared reference to {}, but uses no piece of it",
+                    InodeId(lender)
+                ),
             );
         }
         if has_gap || (found.pieces, found.size, found.crc) != (sums.pieces, sums.size, sums.crc) {
@@ -126,14 +132,22 @@ impl Checker<'_> {
             return Ok(None);
         }
         let Some(row) = self.try_get_row::<pb::FileRow>(&schema::file_key(lender))? else {
-            self.find_ln(1, format_args!("file {file} borrows from {lender}, which does not exist"));
+            self.find_ln(1, format_args!("file {file} shares data from {lender}, which does not exist"));
             return Ok(None);
         };
         if !self.exists(&schema::loan_key(lender, file))? {
-            self.find_ln(1, format_args!("file {file} borrows from {lender} without a loan"));
+            self.find_ln(
+                1,
+                format_args!("file {file} shares data from {lender} without a recorded shared reference"),
+            );
         }
         if row.composition.is_some_and(|sums| sums.published_at >= published_at) {
-            self.find_ln(3, format_args!("file {file} borrows from {lender}, whose pieces are not older"));
+            self.find_ln(
+                3,
+                format_args!(
+                    "file {file} shares data from {lender}, whose pieces are not older than its own"
+                ),
+            );
         }
         Ok(Some(row.size))
     }
@@ -156,12 +170,15 @@ impl Checker<'_> {
     /// Checks an R row.
     pub(super) fn loan(&mut self, lender: InodeId, borrower: InodeId) -> Result<(), TableError> {
         if !self.exists(&schema::file_key(lender))? {
-            self.find_ln(1, format_args!("file {lender} is lent to {borrower}, and does not exist"));
+            self.find_ln(1, format_args!("file {lender} is shared with {borrower}, but does not exist"));
         }
         if borrower.shard() != self.shard {
             self.reply.lent.push(pb::Loan { lender: lender.0, borrower: borrower.0 });
         } else if !self.borrowing(borrower)?.1.contains(&lender.0) {
-            self.find_ln(2, format_args!("file {lender} is lent to {borrower}, which does not list it"));
+            self.find_ln(
+                2,
+                format_args!("file {lender} is shared with {borrower}, which does not list it as a source"),
+            );
         }
         Ok(())
     }

@@ -27,7 +27,7 @@ impl Checker<'_> {
             self.index(directory)?.is_some_and(|index| index.has_all_deaths || at.0 > index.since);
         if is_covered && !self.exists(&schema::death_key(directory, at, name))? {
             let name = name.escape_ascii();
-            self.find(28, format_args!("'{name}' in {directory}, dead at {}, is not in the index", at.0));
+            self.find(28, format_args!("'{name}' in {directory}, deleted at {}, is not in the index", at.0));
         }
         Ok(())
     }
@@ -36,7 +36,10 @@ impl Checker<'_> {
         let edge = self.try_get_row::<pb::EdgeRow>(&schema::living_key(directory, name))?;
         if edge.is_none_or(|edge| edge.created_at != at.0) || self.index(directory)?.is_none() {
             let name = name.escape_ascii();
-            self.find(28, format_args!("'{name}' in {directory} has a stray row of a birth at {}", at.0));
+            self.find(
+                28,
+                format_args!("'{name}' in {directory} has a stray index row for a creation at {}", at.0),
+            );
         }
         Ok(())
     }
@@ -44,7 +47,10 @@ impl Checker<'_> {
     pub(super) fn death(&mut self, directory: InodeId, at: Time, name: &[u8]) -> Result<(), TableError> {
         if !self.exists(&schema::dead_key(directory, name, at))? || self.index(directory)?.is_none() {
             let name = name.escape_ascii();
-            self.find(28, format_args!("'{name}' in {directory} has a stray row of a death at {}", at.0));
+            self.find(
+                28,
+                format_args!("'{name}' in {directory} has a stray index row for a deletion at {}", at.0),
+            );
         }
         Ok(())
     }

@@ -37,7 +37,7 @@ impl Checker<'_> {
             if all < spans || subject.is_listed() && own != spans {
                 self.find(
                     24,
-                    format_args!("file {file} has {spans} spans of {subject:?}, counted {own} of {all}"),
+                    format_args!("file {file} has {spans} spans of {subject:?}, but the recorded counts are {own} for the file and {all} for the shard"),
                 );
             }
         }
@@ -80,7 +80,10 @@ impl Checker<'_> {
             let pb::SpanCountRow { spans, files } = sum;
             self.find(
                 24,
-                format_args!("{what} is {} in {} files, listed {spans} in {files}", row.spans, row.files),
+                format_args!(
+                    "{what} is {} in {} files, but the index lists {spans} in {files}",
+                    row.spans, row.files
+                ),
             );
         }
         Ok(())

@@ -22,7 +22,7 @@ impl Checker<'_> {
         let Some(tally) = &row.tally else { return Ok(()) };
         if tally.untold != self.exists(&schema::unpropagated_key(id))? {
             self.miscounted(format_args!(
-                "directory {id} and its mark disagree on whether it is unpropagated"
+                "directory {id} and its marker disagree on whether its totals have been propagated"
             ));
         }
         let stored = tally::sum(tally).countable();
@@ -44,7 +44,9 @@ impl Checker<'_> {
             }
         }
         if counted.countable() != stored {
-            self.miscounted(format_args!("directory {id} has {counted:?}, and its tally says {stored:?}"));
+            self.miscounted(format_args!(
+                "directory {id} contains {counted:?}, but its recorded totals are {stored:?}"
+            ));
         }
         Ok(())
     }
@@ -73,7 +75,7 @@ impl Checker<'_> {
         if !self.exists(&schema::directory_key(directory))? {
             self.miscounted(format_args!("{what}: the directory does not exist"));
         } else if is_awaited && !self.exists(&schema::awaited_key(directory, child))? {
-            self.miscounted(format_args!("{what} has no totals, and is not listed as awaited"));
+            self.miscounted(format_args!("{what} has no totals, but is not listed as pending"));
         }
         Ok(())
     }
@@ -81,7 +83,9 @@ impl Checker<'_> {
     pub(super) fn unpropagated(&mut self, inode: InodeId) -> Result<(), TableError> {
         let key = if inode.is_directory() { schema::directory_key(inode) } else { schema::file_key(inode) };
         if !self.exists(&key)? {
-            self.miscounted(format_args!("{inode} is unpropagated, and does not exist"));
+            self.miscounted(format_args!(
+                "{inode} is marked as having unpropagated totals, but does not exist"
+            ));
         }
         Ok(())
     }
@@ -91,7 +95,9 @@ impl Checker<'_> {
             .try_get_row::<pb::ChildRow>(&schema::child_key(directory, child))?
             .is_none_or(|row| row.version != 0)
         {
-            self.miscounted(format_args!("{child} is listed as awaited in {directory}, and is not"));
+            self.miscounted(format_args!(
+                "the totals of {child} are listed as pending in {directory}, but are not pending"
+            ));
         }
         Ok(())
     }

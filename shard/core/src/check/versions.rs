@@ -12,10 +12,13 @@ impl Checker<'_> {
         let Some(state) = row.version else { return };
         self.state(what, state, row.created_at);
         if !versions::is_object(row) {
-            self.find(29, format_args!("{what} has a version state, and is not a regular file"));
+            self.find(29, format_args!("{what} has a version state, but is not a regular file"));
         }
         if state.is_marker || state.is_dropped {
-            self.find(29, format_args!("{what} lives, and is a delete marker or dropped"));
+            self.find(
+                29,
+                format_args!("{what} is a live entry, but is a delete marker or a dropped version"),
+            );
         }
     }
 
@@ -28,14 +31,19 @@ impl Checker<'_> {
         let Some(state) = row.version else { return Ok(()) };
         self.state(what, state, row.created_at);
         if !(row.owned || versions::has_left(row)) || !InodeId(row.target).is_file() {
-            self.find(29, format_args!("{what}, has a version state, and does not own a regular file"));
+            self.find(29, format_args!("{what}, has a version state, but does not own a regular file"));
         }
         if !state.is_marker {
             return Ok(());
         }
         let file = self.try_get_row::<pb::FileRow>(&schema::file_key(InodeId(row.target)))?;
         if row.created_at != died_at.0 || file.is_none_or(|file| file.size != 0) {
-            self.find(29, format_args!("{what}, is a delete marker, but has lived or has no empty file"));
+            self.find(
+                29,
+                format_args!(
+                    "{what}, is a delete marker, but was once a live entry or does not point to an empty file"
+                ),
+            );
         }
         Ok(())
     }
@@ -45,7 +53,10 @@ impl Checker<'_> {
             self.find(29, format_args!("{what} has a version state below level {LEVEL_0_4_0}"));
         }
         if state.since > created_at {
-            self.find(29, format_args!("{what} is a version since {}, after its birth", state.since));
+            self.find(
+                29,
+                format_args!("{what} has been a version since {}, which is after its creation", state.since),
+            );
         }
     }
 }

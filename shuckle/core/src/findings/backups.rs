@@ -53,8 +53,9 @@ fn none_on_disks(backups: &BackupSummary) -> Option<Finding> {
         "check that a janitor of this version is running, and that the disks have free space. `{STATUS}` shows each backup location"
     );
     let finding = if backups.is_overdue {
-        Finding::critical(Kind::BackupOverdue, State::Degraded, text, advice)
-            .with_next("blocks that the last backup needs may be erased; balancing and restriping wait")
+        Finding::critical(Kind::BackupOverdue, State::Degraded, text, advice).with_next(
+            "blocks that the last backup needs may be erased; balancing and restriping are suspended",
+        )
     } else {
         Finding::degraded(Kind::BackupLate, text, advice).with_next(RETRIES)
     };
@@ -69,8 +70,10 @@ fn late_disks(backups: &BackupSummary) -> Option<Finding> {
         return None;
     }
     let all = late.iter().map(|place| place.name()).collect::<Vec<_>>();
-    let title =
-        format!("the backup on {} is late", names(&all.iter().map(String::as_str).collect::<BTreeSet<_>>()));
+    let title = format!(
+        "the backup on {} is overdue",
+        names(&all.iter().map(String::as_str).collect::<BTreeSet<_>>())
+    );
     let text = with_problem(&title, late.iter().copied());
     let finding = Finding::degraded(Kind::BackupLate, text, format!("`{STATUS}` shows each backup location"))
         .degrading_only_if(late.iter().any(|place| !place.problem.is_empty()))
@@ -93,7 +96,7 @@ fn too_few_places(map: &pb::ClusterMapReply, backups: &BackupSummary) -> Option<
         return None;
     }
     let text = format!(
-        "backups go to {}, although {possible} could have them",
+        "backups are stored on {}, although {possible} could hold them",
         count(places as u64, "disk", "disks")
     );
     let advice = format!(
@@ -127,7 +130,7 @@ fn bucket(place: &BackupLocationStatus) -> Option<Finding> {
         .with_title(title)
     } else if place.contents_age.is_some_and(|age| age >= OVERDUE_AFTER) {
         let title =
-            format!("{path} lacks the contents that were written after {}", utc_minute(place.complete_at));
+            format!("{path} is missing file contents written after {}", utc_minute(place.complete_at));
         let text = with_problem(&title, [place].into_iter());
         Finding::degraded(Kind::BackupIncomplete, text, advice)
             .with_title(title)
@@ -145,7 +148,7 @@ fn failed_drill(drill: &Drill) -> Option<Finding> {
     let command = "eggsctl backup verify";
     let title = format!("the last trial restore, from {}, has failed", drill.place);
     let advice =
-        format!("`eggsctl backup now` makes a new backup. This finding remains until `{command}` passes");
+        format!("`eggsctl backup now` creates a new backup. This finding remains until `{command}` passes");
     let finding = Finding::degraded(Kind::DrillFailed, format!("{title}: {}", drill.problem), advice);
     Some(finding.with_title(title).with_command(command))
 }

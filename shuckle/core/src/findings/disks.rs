@@ -18,7 +18,7 @@ const REPLACED_DISKS_MIN: usize = 2;
 
 /// Local addresses most likely mean `eggsctl up`, but the daemons can listen there, too.
 const RESTART_LOCAL: &str = "restart `eggsctl up` (or eggs-blockd, if you run that)";
-const USED_AGAIN: &str = "they are used again automatically";
+const USED_AGAIN: &str = "they will be used again automatically";
 
 pub(super) fn find(map: &ClusterMapReply) -> Vec<Finding> {
     let mut found = Vec::from_iter(none_usable(map));
@@ -159,8 +159,7 @@ fn failing_writes(disks: &[&BlockServiceInfo]) -> Finding {
     let id = if disks.len() > 1 { "ID".to_owned() } else { ids(disks) };
     let command = format!("eggsctl disk drain {id} --wait");
     let advice = format!(
-        "look at the kernel's log on that host. After an error of the file system, unmount it, check it with fsck, and mount it again\n\
-         if the drive is failing, add another one, and move its blocks there:\n  {command}"
+        "check the kernel log on that host. After a file system error, unmount it, check it with fsck, and mount it again\nif the drive is failing, add another one, and move its blocks there:\n  {command}"
     );
     Finding::degraded(Kind::DisksReadOnly, text(disks, "read-only after a failed write"), advice)
         .with_title(title(disks, "failing writes"))
@@ -172,9 +171,9 @@ fn unverified(disks: &[&BlockServiceInfo]) -> Finding {
     let went_back =
         |info: &&BlockServiceInfo| info.scrub.is_some_and(|scrub| scrub.reason() == ScrubReason::WentBack);
     let state = if disks.iter().any(went_back) {
-        "older than the cluster remembers or missing segment files, and may lack blocks"
+        "rolled back to an older state or missing segment files, and may lack blocks"
     } else {
-        "damaged in more places than are recorded"
+        "damaged in more places than can be recorded"
     };
     let command = "eggsctl scrub";
     let advice = format!(
@@ -188,7 +187,7 @@ fn unverified(disks: &[&BlockServiceInfo]) -> Finding {
 
 fn slow(disks: &[&BlockServiceInfo]) -> Finding {
     let millis = disks.iter().map(|info| info.write_micros / 1000).max().unwrap_or(0);
-    let text = text(disks, &format!("slow, with up to {millis} ms for a write"));
+    let text = text(disks, &format!("slow, taking up to {millis} ms per write"));
     let advice =
         "check the drive, its cable, and what else uses it. `eggsctl disk drain ID --wait` empties it";
     let finding =
@@ -207,12 +206,7 @@ fn shared_buckets(buckets: &[&BlockServiceInfo]) -> Finding {
     let state = "read-only, because another copy of this cluster has used the same bucket";
     let command = "eggsctl fsck --buckets";
     let advice = format!(
-        "if this cluster is a copy for a test, nothing is needed: it changes nothing in the bucket\n\
-         if this cluster should own the bucket, as after a move of its data directory, stop the other copy permanently. \
-         Move the objects that `{command}` reports as belonging to no file to another prefix: they hold the files \
-         that only the other copy has. Then delete the object `owner`, and `conflict` if it exists\n\
-         if the log says that a restore has taken the bucket over, only another one gets it back: stop both clusters, and give this \
-         cluster's disks and the bucket to `eggsctl restore`"
+        "if this cluster is a test copy, no action is needed: it changes nothing in the bucket\nif this cluster should own the bucket, for example after its data directory was moved, stop the other copy permanently. Move the objects that `{command}` reports as belonging to no file to another prefix: they hold the files that only the other copy has. Then delete the object `owner`, and `conflict` if it exists\nif the log says that a restore has taken the bucket over, only another restore can reclaim it: stop both clusters, and pass this cluster's disks and the bucket to `eggsctl restore`"
     );
     Finding::degraded(Kind::DisksReadOnly, text(buckets, state), advice)
         .with_title(title(buckets, "read-only"))
@@ -265,7 +259,7 @@ fn replaced_host(map: &ClusterMapReply, name: &str) -> Option<Finding> {
     if disks.len() < REPLACED_DISKS_MIN || !disks.iter().all(|info| is_lost(info) && !info.is_of_up) {
         return None;
     }
-    let text = format!("every disk of {name} is lost, though the host answers");
+    let text = format!("every disk of {name} is lost, although the host is responding");
     let command = format!("for id in {}; do eggsctl disk replace --yes $id; done", ids(&disks));
     let advice = format!(
         "if the disks are just unmounted, mount them: nothing else is needed\n\

@@ -12,7 +12,7 @@ use super::{Finding, Severity};
 use crate::doubts::is_plausible;
 use crate::{Kind, away};
 
-const WAITS: &str = "nothing expires, or is collected, purged or exported";
+const WAITS: &str = "expiry, garbage collection, purges and exports are suspended";
 const AGES: &str = "Existing files then count as that much older for retention and expiry";
 
 pub(super) fn find(map: &pb::ClusterMapReply) -> Vec<Finding> {
@@ -31,7 +31,7 @@ fn late_locks(map: &pb::ClusterMapReply) -> Option<Finding> {
     let text = doubt::late_locks(map)?;
     let command = doubt::TRUST_CLOCK;
     let advice =
-        format!("this ends once a time service has set the clocks. If they are right, run `{command}`");
+        format!("this clears once a time service has set the clocks. If they are right, run `{command}`");
     Some(
         Finding::new(Kind::ClockSettling, Severity::Note, format!("{text}: {advice}"), advice)
             .with_title(text)
@@ -44,7 +44,7 @@ fn late_locks(map: &pb::ClusterMapReply) -> Option<Finding> {
 pub(super) fn read_only(map: &pb::ClusterMapReply) -> Option<Finding> {
     let settings = map.backup_settings.as_ref().filter(|settings| settings.is_read_only)?;
     let text = format!(
-        "this is a read-only restore of the backup of {}",
+        "this is a read-only restore of the backup from {}",
         utc_minute(Time(settings.superseded_until))
     );
     let advice = "when you have what you need, stop it and delete its data directory";
@@ -89,20 +89,20 @@ fn of(map: &pb::ClusterMapReply, doubt: Doubt) -> Option<Finding> {
                 "{doubt}, so {WAITS}: if the original is gone or shares no disk with it, run `{command}`"
             );
             let advice = format!(
-                "a copy for a trial needs nothing. Before `{command}`, check the paths in `eggsctl disk ls`"
+                "if this is a test copy, no action is needed. Before running `{command}`, check the paths in `eggsctl disk ls`"
             );
             Finding::new(Kind::Copy, Severity::Warning, text, advice)
         }
         Doubt::Restored(_) => unreviewed(doubt, map.backup_settings.as_ref()?.unreviewed?),
         Doubt::Gap(_) => {
             let text = format!(
-                "{doubt}: in its first {settling}, no lock ends, and nothing expires or is collected"
+                "{doubt}: during its first {settling}, no lock is released, and nothing expires or is collected"
             );
             Finding::new(
                 Kind::ClockSettling,
                 Severity::Note,
                 text,
-                format!("this ends by itself, or with `{command}`"),
+                format!("this clears automatically, or when you run `{command}`"),
             )
         }
         Doubt::Paused => {
@@ -134,9 +134,8 @@ fn newer_backup(map: &pb::ClusterMapReply, newer: pb::NewerBackup) -> Finding {
 
 fn unreviewed(doubt: Doubt, restore: pb::UnreviewedRestore) -> Finding {
     let command = doubt.command();
-    let text = format!("{doubt}: until `{command}`, {WAITS}, and no missing disk is written off");
-    let mut advice = "bring back all disks that still exist, and check the files. Users, logins, keys, grants and share links that were \
-                      revoked after the backup are back: see `eggsctl user ls` and `eggsctl share ls`"
+    let text = format!("{doubt}: until you run `{command}`, {WAITS}, and no missing disk is written off");
+    let mut advice = "bring all remaining disks back online, and check the files. Users, logins, keys, grants and share links that were revoked after the backup are valid again: see `eggsctl user ls` and `eggsctl share ls`"
         .to_owned();
     if !restore.has_old_secret {
         advice.push_str(

@@ -48,13 +48,13 @@ fn low_parity(map: &pb::ClusterMapReply, hardware: &Hardware) -> Option<Finding>
         (_, goal) => format!("{title} to survive the loss of {}", count(goal.into(), "drive", "drives")),
     };
     if !weak.iter().any(|(shape, _)| can_improve(shape, hardware)) {
-        let advice = "bring missing drives back, free up space, or add drives. `eggsctl disk set-losses` asks for less";
+        let advice = "bring missing drives back, free up space, or add drives. `eggsctl disk set-losses` lowers the redundancy target";
         let text = format!("{text}, and too few drives are writable and have free space");
         return Some(Finding::degraded(Kind::LowParity, text, advice).with_title(title));
     }
-    let advice = format!("the janitor adds it to finished files: `{WATCH}` shows the progress");
+    let advice = format!("the janitor adds redundancy to finished files: `{WATCH}` shows the progress");
     let finding = Finding::degraded(Kind::LowParity, text, advice).with_title(title);
-    Some(finding.with_next("janitors store these spans again").with_command(WATCH))
+    Some(finding.with_next("janitors rewrite these spans").with_command(WATCH))
 }
 
 fn can_improve(shape: &pb::Shape, hardware: &Hardware) -> bool {
@@ -74,12 +74,13 @@ fn too_wide(map: &pb::ClusterMapReply, hardware: &Hardware) -> Option<Finding> {
     }
     let part = if shape.spare_drives() == 0 { "drive" } else { "host" };
     let text = format!(
-        "files in the layout {} would be lost with one {part}",
+        "files in the layout {} would be lost if one {part} failed",
         layout_name(shape.data, shape.parity)
     );
     let command = "eggsctl restripe /";
-    let advice =
-        format!("add drives, or let the layout follow them: unset any policy `span`, and run `{command}`");
+    let advice = format!(
+        "add drives, or let the layout adapt to the existing ones: unset any `span` policy, and run `{command}`"
+    );
     Some(Finding::new(Kind::LayoutTooWide, Severity::Warning, text, advice).with_command(command))
 }
 
@@ -106,7 +107,7 @@ fn written_off(map: &pb::ClusterMapReply, hardware: &Hardware) -> Option<Finding
         format!("files cannot survive the loss of {} without {}", shortfall(now, goal), disks::places(&gone));
     let command = format!("eggsctl disk remove --yes {}", disks::ids(&gone));
     let advice = format!(
-        "if the disks are intact, {}: they are used again automatically. Otherwise add new ones\nto continue with less redundancy:\n  {command}",
+        "if the disks are intact, {}: they will be used again automatically. Otherwise add new ones\nto continue with less redundancy:\n  {command}",
         disks::how_to_bring_back(&gone)
     );
     let finding = Finding::degraded(Kind::DiskNeeded, text, advice).on_disks(&gone);
@@ -131,7 +132,7 @@ fn closed_before_upgrade(map: &pb::ClusterMapReply, hardware: &Hardware) -> Opti
     let ids = disks::ids(&closed);
     let command = format!("eggsctl disk drain --undo {ids}");
     let text = format!(
-        "files no longer survive the loss of {}, because an earlier version has closed {}: `{command}` restores that",
+        "files no longer survive the loss of {}, because an earlier EggsFS version took {} out of use: `{command}` restores the redundancy",
         shortfall(now, before),
         disks::places(&closed)
     );
@@ -147,7 +148,7 @@ fn offer(map: &pb::ClusterMapReply) -> Option<Finding> {
     let effect = targets::offer(map)?;
     let title = format!("the drives would allow files to survive the loss of {}", effect.survived());
     let advice = format!(
-        "`{ACCEPT_OFFER}` adds that redundancy, and `eggsctl disk set-losses {}` keeps what you have",
+        "`{ACCEPT_OFFER}` adds that redundancy, and `eggsctl disk set-losses {}` keeps the current level",
         effect.before.parity
     );
     let finding =
@@ -172,7 +173,7 @@ fn too_few(hardware: &Hardware) -> Option<Finding> {
         return Some(Finding::new(Kind::TooFewDrives, Severity::Note, text, advice));
     }
     let advice = format!(
-        "add a drive: existing files then get more redundancy automatically. `eggsctl disk set-losses {}` asks for less",
+        "add a drive: existing files then get more redundancy automatically. `eggsctl disk set-losses {}` lowers the redundancy target",
         drives - 1
     );
     Some(Finding::degraded(Kind::TooFewDrives, text, advice))

@@ -17,7 +17,7 @@ pub(super) fn behind(export: &pb::Export) -> Finding {
         ExportOutcome::NoDirectory => without_directory(export),
         ExportOutcome::Foreign => {
             let advice = format!(
-                "if this cluster is a copy for a test, end its export with `eggsctl export rm {}`: the objects stay",
+                "if this cluster is a test copy, remove its export with `eggsctl export rm {}`: the objects are kept",
                 export.bucket
             );
             Finding::degraded(Kind::ExportBehind, text, advice).with_title(title)
@@ -30,7 +30,7 @@ pub(super) fn behind(export: &pb::Export) -> Finding {
         }
         _ if export.has_failed() => {
             let advice = format!(
-                "check that a janitor runs, reaches {} and has its credentials. `{LIST}` shows all exports",
+                "check that a janitor is running, can reach {} and has its credentials. `{LIST}` shows all exports",
                 export.bucket
             );
             Finding::degraded(Kind::ExportBehind, text, advice)
@@ -38,7 +38,8 @@ pub(super) fn behind(export: &pb::Export) -> Finding {
                 .with_next("the janitor keeps trying")
         }
         ExportOutcome::Finished => {
-            let advice = format!("rename these files, and the next round sends them. `{LIST}` lists them");
+            let advice =
+                format!("rename these files, and the next round will export them. `{LIST}` lists them");
             Finding::new(Kind::ExportBehind, Severity::Note, text, advice).with_title(title)
         }
         ExportOutcome::Unspecified => {
@@ -52,10 +53,9 @@ pub(super) fn behind(export: &pb::Export) -> Finding {
 fn without_directory(export: &pb::Export) -> Finding {
     let text = format!("the exported directory {} was removed", export.path);
     let advice = format!(
-        "bring it back with {}. Or end the export with `eggsctl export rm {}`; then `eggsctl export add` can export \
-         a new directory. `{LIST}` shows all exports",
+        "restore it with {}. Or remove the export with `eggsctl export rm {}`; then `eggsctl export add` can export a new directory. `{LIST}` shows all exports",
         undelete_advice(InodeId(export.directory)),
         export.bucket
     );
-    Finding::degraded(Kind::DirectoryLost, text, advice).with_next("the bucket stays as it is")
+    Finding::degraded(Kind::DirectoryLost, text, advice).with_next("the bucket is left unchanged")
 }

@@ -19,7 +19,7 @@ const STUCK_AFTER: Duration = Duration::from_secs(30);
 pub const QUORUM_ADVICE: &str = "\
 if hosts are down, start them: the cluster works while more than half of its replicas do. If most hosts are \
 lost permanently, `eggsctl recover` lets the last one continue (docs/operate/hosts-and-disks.md)";
-const WITH_QUORUM: &str = "requests are answered again once more than half of the replicas are back";
+const WITH_QUORUM: &str = "requests will be served again once more than half of the replicas are back online";
 
 pub(super) fn find(view: &View<'_>) -> Vec<Finding> {
     let mut found = Vec::new();
@@ -47,13 +47,13 @@ fn not_created(view: &View<'_>, kind: StoreKind) -> Option<Finding> {
     let hosts = format!("{} hosts, {} registered ({})", view.map.replicas.max(1), alive.len(), names(&alive));
     let waits = match (kind, alive.len()) {
         (StoreKind::StoreShard, 0) => "no shard host has registered".to_owned(),
-        (StoreKind::StoreShard, _) => format!("shards wait for {hosts}"),
+        (StoreKind::StoreShard, _) => format!("shards are waiting for {hosts}"),
         (_, 0) => "no coordinator has registered".to_owned(),
-        _ => format!("the coordinator waits for {hosts}"),
+        _ => format!("the coordinator is waiting for {hosts}"),
     };
     let (state, effect) = match kind {
         StoreKind::StoreShard => (State::Unavailable, "nothing can be stored"),
-        _ => (State::Degraded, "mkdir, rmdir and mv between directories cannot work"),
+        _ => (State::Degraded, "mkdir, rmdir and mv between directories are unavailable"),
     };
     let advice = "start the services of all hosts";
     Some(Finding::critical(Kind::NotCreated, state, format!("{waits}: {effect}"), advice))
@@ -70,10 +70,10 @@ fn checking(store: &pb::StoreInfo) -> Option<Finding> {
         StoreKind::StoreShuckle => "its registry",
         StoreKind::StoreShard | StoreKind::StoreUnspecified => "its shards",
     };
-    let title = format!("host {} is checking {what} after a start", store.host);
+    let title = format!("host {} is checking {what} after startup", store.host);
     let text = format!("{title}: {} of {} left", store.unchecked, store.replicas.max(store.unchecked));
     let command = "eggsctl status --wait";
-    let advice = format!("do not stop another host until `{command}` has ended");
+    let advice = format!("do not stop another host until `{command}` has finished");
     let finding = Finding::degraded(Kind::CheckingShards, text, advice).with_command(command);
     Some(
         finding
@@ -189,7 +189,7 @@ fn single_replica(map: &pb::ClusterMapReply) -> Option<Finding> {
         place.contents_age.is_some() || !place.is_bucket && place.age.is_some() && !shares_device
     };
     let loss = if BackupSummary::of(map).is_some_and(|backups| backups.places.iter().any(is_apart)) {
-        "stops the cluster until `eggsctl restore`, and loses the changes since the last backup"
+        "stops the cluster until you run `eggsctl restore`, and loses the changes since the last backup"
     } else {
         "loses every file"
     };

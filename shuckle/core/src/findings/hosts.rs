@@ -22,15 +22,9 @@ if you replace the machine, run `eggsctl host invite` here, and \
 if it is gone permanently, other hosts take over its replicas after --replace-after. Then remove its disks, \
 as described below";
 
-const HOST_WITHOUT_VOTE: &str = "\
-If `eggsctl recover` removed it, never start it with its old metadata: there would be two clusters that \
-contradict each other. First empty the directories shuckle, shard and crossdir in /var/lib/eggsfs there, or \
-install a new machine. Disks that can still be read may come back as they are: they still hold file data
-otherwise, start its services";
+const HOST_WITHOUT_VOTE: &str = "If `eggsctl recover` removed it, never start it with its old metadata: there would be two conflicting clusters. First empty the directories shuckle, shard and crossdir in /var/lib/eggsfs there, or install a new machine. Disks that are still readable can be reused unchanged: they still hold file data\notherwise, start its services";
 
-const CATCHES_UP: &str = "\
-it catches up by itself when it is back. If it stays unreachable, its replicas move to a host that has none \
-of them";
+const CATCHES_UP: &str = "it catches up automatically when it is back online. If it stays unreachable, its replicas move to a host that has none of them";
 
 pub(super) fn find(view: &View<'_>, hosts: &[HostSummary]) -> Vec<Finding> {
     let mut found = view.map.stores.iter().filter_map(store_problem).collect::<Vec<_>>();
@@ -50,7 +44,7 @@ fn store_problem(info: &pb::StoreInfo) -> Option<Finding> {
         return None;
     }
     let text = format!("{} on host {}: {}", kind_name(info.kind()), info.host, info.problem);
-    Some(Finding::degraded(Kind::StoreProblem, text, "read the log of that service").on_hosts([&info.host]))
+    Some(Finding::degraded(Kind::StoreProblem, text, "check that service's log").on_hosts([&info.host]))
 }
 
 /// Returns one finding for all unreachable stores of a host.
@@ -66,7 +60,7 @@ fn unreachable(view: &View<'_>, host: &HostSummary) -> Finding {
     let text = format!("host {name} unreachable {since}: {}", services.join(", "));
     let are_replaced = silent.iter().all(|old| alive.iter().any(|new| new.kind == old.kind));
     let finding = if are_replaced {
-        let advice = "these services run with new data directories, which get the replicas of the old ones";
+        let advice = "these services are running with new data directories, which will take over the replicas of the old ones";
         Finding::degraded(Kind::HostDown, text, advice)
     } else if host.alive {
         let advice =
@@ -111,7 +105,7 @@ fn clock_ahead(map: &pb::ClusterMapReply) -> Option<Finding> {
         return None;
     }
     let title = format!("the cluster's time is {:.1} s ahead of its hosts' clocks", lead.as_secs_f64());
-    let text = format!("{title}, until they have caught up: a wrong clock has moved it");
+    let text = format!("{title}, until they have caught up: an incorrect clock moved it forward");
     let advice = "find the host whose clock was ahead. The cluster's time does not advance meanwhile";
     Some(
         Finding::degraded(Kind::ClockAhead, text, advice)
@@ -122,9 +116,9 @@ fn clock_ahead(map: &pb::ClusterMapReply) -> Option<Finding> {
 
 fn clock(host: &HostSummary) -> Option<Finding> {
     let text = format!("the clock of host {} is off by {:+} ms", host.name, host.clock_offset / 1_000_000);
-    let advice = "synchronize it, with chrony or systemd-timesyncd; beyond 500 ms the host does not lead";
+    let advice = "synchronize it, with chrony or systemd-timesyncd; a host that is off by more than 500 ms cannot be a leader";
     let finding = if clock_off(host.clock_offset) {
-        Finding::degraded(Kind::ClockOff, format!("{text}: it does not lead"), advice)
+        Finding::degraded(Kind::ClockOff, format!("{text}: the host cannot be a leader"), advice)
     } else if host.alive && Duration::from_nanos(host.clock_offset.unsigned_abs()) >= CLOCK_WARNING {
         Finding::new(Kind::ClockOff, Severity::Warning, text, advice)
     } else {
@@ -141,14 +135,13 @@ fn drain(host: &HostSummary) -> Option<Finding> {
     let undo = format!("eggsctl drain {name} --undo");
     let finding = if let Some(left) = host.drain() {
         let advice = format!(
-            "`eggsctl drain` moves its replicas to other hosts, and its disks take no new blocks. \
-             Replicas that wait need another host: add one, or put {name} back into use: `{undo}`"
+            "`eggsctl drain` moves its replicas to other hosts, and its disks accept no new blocks. Replicas that are still waiting to move need another host: add one, or put {name} back into use: `{undo}`"
         );
         Finding::degraded(Kind::DrainingHost, format!("draining host {name}: {left}"), advice)
             .with_title(format!("host {name} is being drained"))
             .with_next("its replicas move to other hosts")
     } else {
-        let text = format!("{name} was drained: it gets no replicas, and its disks take no new blocks");
+        let text = format!("{name} was drained: it gets no replicas, and its disks accept no new blocks");
         let advice =
             format!("remove it (docs/operate/hosts-and-disks.md), or put it back into use: `{undo}`");
         Finding::new(Kind::DrainedHost, Severity::Note, text, advice)

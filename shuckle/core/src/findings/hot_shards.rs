@@ -53,16 +53,16 @@ fn heaviest(map: &pb::ClusterMapReply) -> Option<Finding> {
     if place.weight < WEIGHT_MIN || times < WEIGHT_TIMES_MIN {
         return None;
     }
-    let text = format!("shard {} is heavy: it has {times} times as many names as the mean", place.group);
+    let text = format!(
+        "shard {} is oversized: it has {times} times as many names as the average shard",
+        place.group
+    );
     Some(note(text, "`eggsctl du --json DIR` counts files; deleted ones count until they are collected"))
 }
 
 fn note(text: String, search: &str) -> Finding {
     let advice = format!(
-        "{search}. `eggsctl stat DIR` prints a directory's shard\n\
-         after `{SPREAD}`, each new directory in DIR goes to another shard, with all below it. \
-         Existing ones stay, also with `mv`: copy them there with `eggsctl cp -r`, and remove the originals\n\
-         the files of one directory are always on one shard: divide them among such new directories"
+        "{search}. `eggsctl stat DIR` prints a directory's shard\nafter `{SPREAD}`, each new directory in DIR is placed on another shard, with its whole subtree. Existing directories keep their shard, even after `mv`: copy them into DIR with `eggsctl cp -r`, and remove the originals\nthe files of one directory are always on one shard: divide them among such new directories"
     );
     Finding::new(Kind::HotShard, Severity::Note, text, advice).with_command(SPREAD)
 }

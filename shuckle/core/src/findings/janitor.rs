@@ -107,7 +107,7 @@ fn rebuilt_disk(info: &pb::BlockServiceInfo) -> Finding {
     let forget = format!("eggsctl disk forget {}", BlockServiceId(info.id));
     let text = format!("written off, and rebuilt on other disks: {}", place(info));
     let advice = format!(
-        "it is used again if it returns. If it is gone permanently, `{forget}` takes it off the list"
+        "it will be used again if it comes back online. If it is gone permanently, `{forget}` removes it from the list"
     );
     Finding::new(Kind::DrainedDisk, Severity::Note, text, advice)
         .with_title(disks::title(&[info], "rebuilt on other disks"))
@@ -127,7 +127,7 @@ fn empty_disk(info: &pb::BlockServiceInfo) -> Finding {
     } else {
         let forget = format!("eggsctl disk forget {}", BlockServiceId(info.id));
         let text = format!("removed, and rebuilt on other disks: {}", place(info));
-        let advice = format!("once its host no longer has it, `{forget}` takes it off the list");
+        let advice = format!("once it is detached from its host, `{forget}` removes it from the list");
         Finding::new(Kind::DrainedDisk, Severity::Note, text, advice)
             .with_title(disks::title(&[info], "rebuilt on other disks"))
             .with_command(forget)
@@ -166,8 +166,7 @@ fn absent(map: &pb::ClusterMapReply, emptying: &[(&pb::BlockServiceInfo, Emptyin
 
 fn snapshots_missing(map: &pb::ClusterMapReply) -> Option<Finding> {
     let missing = tasks(map).map(|task| task.snapshots_missing).max().filter(|&missing| missing > 0)?;
-    let missing =
-        count(missing, "snapshot that a policy asks for was", "snapshots that policies ask for were");
+    let missing = count(missing, "snapshot required by a policy was", "snapshots required by policies were");
     let command = "eggsctl snapshot ls";
     let text = format!("{missing} not created: there are too many. `{command}` lists them");
     let advice = "remove snapshots with `eggsctl snapshot rm`, or set policies that keep fewer";
@@ -178,9 +177,7 @@ fn collection(map: &pb::ClusterMapReply) -> Option<Finding> {
     let behind = repairs::collection_behind(map)?;
     let command = "eggsctl gc status";
     let text = format!("{behind}: `{command}` shows how much is due");
-    let advice = "after a large removal, it catches up by itself. If what is due keeps growing, programs delete \
-                  or replace files faster than the shards can remove them: slow them down, or spread their \
-                  files over more directories and hosts";
+    let advice = "after a large deletion, collection catches up automatically. If the backlog keeps growing, programs are deleting or replacing files faster than the shards can remove them: slow them down, or spread their files over more directories and hosts";
     Some(Finding::degraded(Kind::CollectionBehind, text, advice).with_title(behind).with_command(command))
 }
 
@@ -189,6 +186,7 @@ fn stuck_repair(task: &pb::JanitorTask) -> Option<Finding> {
     if task.about != 0 || task.kind() != JanitorTaskRepair || task.state.is_empty() {
         return None;
     }
-    let advice = format!("`{WATCH}` shows what the repair waits for, and its progress once it continues");
+    let advice =
+        format!("`{WATCH}` shows what the repair is waiting for, and its progress once it continues");
     Some(Finding::degraded(Kind::RepairStuck, format!("repair: {}", task.state), advice).with_command(WATCH))
 }

@@ -26,7 +26,7 @@ fn nearly_full(paths: &pb::CountedPaths) -> Finding {
     let title = format!("{} nearly full", count(paths.count, "quota is", "quotas are"));
     let command = "eggsctl quota ls";
     let advice = format!(
-        "delete files, or raise the limit with `eggsctl quota set`. If it is the history, remove snapshots. `{command}` lists all quotas"
+        "delete files, or raise the limit with `eggsctl quota set`. If the history limit was reached, remove snapshots. `{command}` lists all quotas"
     );
     Finding::new(Kind::QuotaNearlyFull, Severity::Note, format!("{title}: {paths}"), advice)
         .with_title(title)
@@ -34,15 +34,15 @@ fn nearly_full(paths: &pb::CountedPaths) -> Finding {
 }
 
 fn without_parity(spans: u64, directories: &pb::CountedPaths) -> Finding {
-    let title = "some files have no parity, and are lost with one disk";
+    let title = "some files have no parity, and would be lost if one disk failed";
     let spans = count(spans, "span", "spans");
     let (cause, advice) = match directories.count {
         0 => (
-            "no policy asks for that any more".to_owned(),
-            "`eggsctl restripe /` stores them as the policies say now",
+            "no policy specifies this any more".to_owned(),
+            "`eggsctl restripe /` rewrites them according to the current policies",
         ),
         _ => (
-            format!("the policy span asks for that in {directories}"),
+            format!("the `span` policy specifies this in {directories}"),
             "if that is not wanted, set another policy there, and run `eggsctl restripe PATH`. \
              `eggsctl quota set PATH --min-parity 1` keeps writers from choosing it again. A deleted directory counts until it is purged",
         ),

@@ -32,7 +32,7 @@ pub(super) fn find(map: &pb::ClusterMapReply) -> Vec<Finding> {
 }
 
 fn stopped_followers(paths: &pb::CountedPaths) -> Finding {
-    let title = "copies of another cluster are not kept current";
+    let title = "copies of another cluster are no longer being updated";
     let advice = "start `eggsctl sync --follow` again, or read its log. If the directory is no longer a copy, run \
                   `eggsctl key rm PATH/.follow`";
     Finding::new(Kind::FollowerStopped, Severity::Warning, format!("{title}: {paths}"), advice)
@@ -42,7 +42,7 @@ fn stopped_followers(paths: &pb::CountedPaths) -> Finding {
 /// Returns advice on undeleting a directory. The command takes the inode, because the path may now lead to
 /// another directory, or may not be the one that was removed.
 pub(super) fn undelete_advice(inode: impl Display) -> String {
-    format!("`eggsctl undelete -r --inode {inode} PATH`, where PATH is its old path or a free one")
+    format!("`eggsctl undelete -r --inode {inode} PATH`, where PATH is its old path or an unused one")
 }
 
 /// Builds a finding about settings of removed directories. `list` and `end` are the commands that list and
@@ -50,7 +50,7 @@ pub(super) fn undelete_advice(inode: impl Display) -> String {
 fn finding(settings: &str, paths: &pb::CountedPaths, list: &str, end: &str) -> Finding {
     let title = format!("{settings} refer to removed directories");
     let advice = format!(
-        "bring each back with {}. Or end the {settings} with `{end}`. `{list}` lists them",
+        "restore each with {}. Or remove the {settings} with `{end}`. `{list}` lists them",
         undelete_advice("INODE")
     );
     Finding::new(Kind::DirectoryLost, Severity::Warning, format!("{title}: {paths}"), advice)

@@ -39,7 +39,7 @@ pub(super) fn local_addresses(map: &pb::ClusterMapReply) -> Option<Finding> {
     }
     let named = names(&hidden);
     let text = format!(
-        "only their own host can reach the daemons at {named}: start them with --listen and an address of that host"
+        "the daemons at {named} are reachable only from their own host: start them with --listen and an address of that host"
     );
     let advice = "check --listen and --advertise in the settings of these services";
     Some(Finding::degraded(Kind::LocalAddress, text, advice))

@@ -29,7 +29,7 @@ fn block_limit(map: &pb::ClusterMapReply) -> Option<Finding> {
     };
     let near = map.block_services.iter().filter(is_near).collect::<Vec<_>>();
     let fullest = near.iter().min_by_key(|info| left(info))?;
-    let title = disks::title(&near, "near the limit of blocks");
+    let title = disks::title(&near, "near the block count limit");
     let blocks = thousands(fullest.blocks);
     let most = thousands(fullest.blocks_max);
     let text = format!("{title}: {} has {blocks} of {most}", away::place(fullest));
@@ -89,10 +89,12 @@ fn too_few_disks(map: &pb::ClusterMapReply, needed: u32, alive: u32) -> Option<F
     if Capacity::of_disks(map).disks_writable == 0 || alive as usize + missing >= needed as usize {
         return None;
     }
-    let text =
-        format!("large files cannot be stored: the settings of / need {needed} disks, and find {alive}");
+    let text = format!(
+        "large files cannot be stored: the settings of / require {needed} disks, but the number available is {alive}"
+    );
     let command = "eggsctl policy unset / span block";
-    let advice = format!("add disks, lower `--min-parity`, or let the layout follow the drives: `{command}`");
+    let advice =
+        format!("add disks, lower `--min-parity`, or let the layout adapt to the drives: `{command}`");
     Some(Finding::critical(Kind::Full, State::Degraded, text, advice).with_command(command))
 }
 
@@ -115,7 +117,7 @@ fn metadata_full(map: &pb::ClusterMapReply) -> Option<Finding> {
         return None;
     }
     let text = format!(
-        "the disk with the metadata is almost full on {}: nothing can be added anywhere",
+        "the metadata disk is almost full on {}: nothing can be added anywhere in the cluster",
         names(&hosts)
     );
     let advice = "free up space there, or stop the services of that host: the others keep working";

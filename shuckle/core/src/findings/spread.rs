@@ -16,7 +16,7 @@ pub(super) fn exposed(map: &pb::ClusterMapReply) -> Option<Finding> {
         None => "a janitor runs and has spread them".to_owned(),
     };
     let text = format!("{exposed}. Do not stop any host until {until}");
-    let advice = format!("a janitor spreads these files first, and `{WAIT}` ends when it is done");
+    let advice = format!("a janitor spreads these files first, and `{WAIT}` returns when it is done");
     let finding = Finding::degraded(Kind::Exposed, text, advice).with_title(exposed);
     Some(finding.with_next("janitors spread these files over more hosts").with_command(WAIT))
 }
@@ -34,7 +34,7 @@ pub(super) fn unknown(map: &pb::ClusterMapReply) -> Option<Finding> {
         }
         _ => return None,
     };
-    let advice = format!("do not stop any host until `{WAIT}` has ended");
+    let advice = format!("do not stop any host until `{WAIT}` has finished");
     Some(Finding::degraded(Kind::SpreadUnknown, text, advice).with_command(WAIT))
 }
 

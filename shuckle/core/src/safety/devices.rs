@@ -104,7 +104,7 @@ impl Devices {
     pub fn outcome(&self) -> Option<String> {
         let restore = self.restore.as_ref().map(|RecoveryBackup { age, bucket }| {
             let place = bucket.as_ref().map(|bucket| format!(" in {bucket}")).unwrap_or_default();
-            format!("restore from the backup of {} ago{place}", duration(age.as_secs()))
+            format!("restore from the backup taken {} ago{place}", duration(age.as_secs()))
         });
         if !self.has_everything {
             return restore.map(|restore| format!("if the metadata's device is lost, {restore}"));

@@ -13,7 +13,7 @@ fn local_up_cluster_does_not_affect_commands_for_another_cluster() {
         let link = ctl.run(["dashboard"]).code(0).text();
         let refused = ctl.run(["user", "add", "ann", "--role", "reader"]).code(1);
         assert!(refused.stderr.contains("--secret-file"), "{}", refused.stderr);
-        assert!(!refused.stderr.contains("another cluster secret"), "{}", refused.stderr);
+        assert!(!refused.stderr.contains("a different cluster secret"), "{}", refused.stderr);
         link
     };
     let before = answers();
@@ -29,7 +29,7 @@ fn local_up_cluster_does_not_affect_commands_for_another_cluster() {
 
     // An explicitly named secret is used, even if it is the wrong one.
     let named = ctl.with_secret(&secret).run(["dashboard"]).code(1);
-    assert!(named.stderr.contains("another cluster secret"), "{}", named.stderr);
+    assert!(named.stderr.contains("a different cluster secret"), "{}", named.stderr);
 
     // Once `FORMAT` is removed, only the cluster can detect that the secret is not its own.
     fs::remove_file(data.join("FORMAT")).unwrap();

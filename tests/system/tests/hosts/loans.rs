@@ -188,7 +188,7 @@ fn copies_and_changes_outlive_their_sources_and_leave_no_block() {
     ctl.ok("policy set /b span=4K:inline,1M:2+2");
     assert_eq!((cluster.restripe("/b"), cluster.has_pieces("/b/copy")), (1, false));
     cluster.purge("/b/copy");
-    assert!(!cluster.purge("/a/copy").contains("stay stored"));
+    assert!(!cluster.purge("/a/copy").contains("remain stored"));
     ctl.ok("policy set /c keep=0s --now");
     until("only the snapshot's version is left", LIMIT, || {
         (ctl.ok("ls --dead --json /c").json().as_array().unwrap().len() == 1).then_some(())

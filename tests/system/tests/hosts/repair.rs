@@ -429,7 +429,7 @@ fn repairs_without_space_do_not_block_other_repairs() {
         let stuck = |task: &&Value| {
             let left = task["spans_total"].as_u64().unwrap() - task["spans_done"].as_u64().unwrap();
             let state = task["state"].as_str().unwrap();
-            state.contains("for the next try: 4+2 needs") && left <= 48 && task["seconds_left"].is_null()
+            state.contains("to be retried: 4+2 needs") && left <= 48 && task["seconds_left"].is_null()
         };
         (cluster.repairs().iter().filter(stuck).count() == 5).then_some(())
     });

@@ -50,12 +50,12 @@ fn invalid_settings_are_refused_before_creating_a_folder() {
         ("eggs-blockd", r#"disk = "a:HDD, b:HDD""#, "looks like a list"),
         ("eggs-blockd", r#"disk = ["a:HDD,b:HDD"]"#, "looks like a list"),
         ("eggs-blockd", r#"disk = "a:HDD b:HDD""#, "looks like a list"),
-        ("eggs-shuckle", r#"log = "warn,eggs_shard:debug""#, "not a log filter"),
+        ("eggs-shuckle", r#"log = "warn,eggs_shard:debug""#, "not a valid log filter"),
         ("eggs-blockd", r#"disk = "a, b""#, "PATH:CLASS"),
         ("eggs-blockd", "disk = []", "the list is empty"),
         ("eggs-shard", "shuckle = []", "the list is empty"),
         ("eggs-shuckle", r#"data = "$HOME/eggs""#, "the whole path"),
-        ("eggs-shuckle", r#"log = "info debug""#, "not a log filter"),
+        ("eggs-shuckle", r#"log = "info debug""#, "not a valid log filter"),
     ] {
         fs::write(&config, setting).unwrap();
         let mut command = program(name);

@@ -185,7 +185,7 @@ fn others_go_without_devices(ctl: &Ctl, user: &OtherUser) {
     let theirs = ctl.run_by(user);
     let back = user.home().join("back");
     let _ = theirs.run(["login", &ctl.add_user("ann", "reader")]).code(0);
-    let said = ["back/null", "only root can make a character device"];
+    let said = ["back/null", "only root can create a character device"];
     theirs.run(["get", "-r", "/d", "back"]).code(0).says(&said);
     theirs.run(["get", "-r", "/d/null", "null"]).code(1).says(&said[1..]);
     theirs.ok("get /d/file back/old");

@@ -316,7 +316,7 @@ fn mount_is_restored_after_its_process_is_killed() {
     refused(".", &[".: the directory is not empty"]);
     fs::remove_file(mountpoint.join("hidden")).unwrap();
     refused("m /nothing", &["/nothing", "no such file or directory"]);
-    ctl.refused("umount m", &["no directory of a cluster is mounted there"]);
+    ctl.refused("umount m", &["no EggsFS directory is mounted there"]);
 
     let watchdog = mount.mount();
     assert_eq!(fs::read(mountpoint.join("f")).unwrap(), b"f");

@@ -245,8 +245,8 @@ impl Cell<'_> {
                     writer.run(format!("publish {base}/next{below} {base}/top{below}").split(' '));
                 // These settings now apply to other files, and a note says so.
                 let note = match self.setting {
-                    Setting::Policies => Some("the policy expire deletes files there"),
-                    Setting::ShareLinks => Some("a share link of another user may show files there"),
+                    Setting::Policies => Some("the `expire` policy deletes files there"),
+                    Setting::ShareLinks => Some("another user's share link may expose files there"),
                     _ => None,
                 };
                 match note {

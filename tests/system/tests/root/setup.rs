@@ -96,7 +96,7 @@ impl Machine {
         assert_eq!(self.ok("eggsctl verify /f >&2 && eggsctl cat /f | cksum"), sum);
         let status = self.ok("eggsctl status --wait --timeout 60s");
         assert!(
-            status.contains("closed: ") && status.contains(&format!("{disks} of {disks} take new blocks")),
+            status.contains("closed: ") && status.contains(&format!("{disks} of {disks} accept new blocks")),
             "{status}"
         );
     }
@@ -136,12 +136,12 @@ fn three_hosts_and_a_replacement(options: &str) {
     let new = site.machine("new", 4);
     let line = second.ok("eggsctl host invite");
     let replace = format!("eggsctl host replace eggs1 {} {options}", line.trim());
-    new.refused(&replace, "eggs1 still runs");
+    new.refused(&replace, "eggs1 is still running");
     new.refused(&replace.replace("eggs1 ", "eggs9 "), "has no host eggs9");
     first.0.kill();
     until("it is missed", TOO_LONG, || second.ok("eggsctl status").contains("3 disks down").then_some(()));
     let unsafe_restart = second.run("eggsctl disk add /srv/3 --timeout 4s").code(1).stderr;
-    assert!(unsafe_restart.contains("eggs2 must not stop yet"), "{unsafe_restart}");
+    assert!(unsafe_restart.contains("eggs2 cannot be stopped safely yet"), "{unsafe_restart}");
     new.ok(&replace);
     new.assert_whole(&sum, 9);
     let listed = new.ok("eggsctl host ls && eggsctl disk ls");
@@ -164,7 +164,7 @@ fn disks_can_be_added_and_replaced_and_wiped_host_creates_no_cluster() {
     let host = site.machine("eggs1", 1);
     assert_eq!(host.init(&format!("--replicas 1 {DISKS}")), [""; 0]);
     host.refused("eggsctl disk add /srv/0/in", "in the same directory");
-    host.refused("eggsctl disk add /tmp/disk", "cannot see /tmp");
+    host.refused("eggsctl disk add /tmp/disk", "cannot access /tmp");
     host.refused("mkdir -m700 /srv/own && eggsctl disk add /srv/own/0", "only root may enter /srv/own");
     host.refused("echo '/dev/sdx /srv/x ext4' >> /etc/fstab && eggsctl disk add /srv/x", "is not mounted");
     host.ok("touch /run/roots && ln -s /run/roots /srv/0/link && eggsctl disk add /srv/0 && rm /srv/0/link && test -O /run/roots");

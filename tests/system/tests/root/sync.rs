@@ -8,8 +8,8 @@ use eggs_tests::{Ctl, MountedDirectory, Up, scratch};
 use rustix::mount::{MountFlags, UnmountFlags};
 use serde_json::Value;
 
-const INTO_ITSELF: [&str; 2] = ["a mount leads", "into itself"];
-const REMOVES_SOURCE: [&str; 2] = ["a mount leads", "--delete would remove it"];
+const INTO_ITSELF: [&str; 2] = ["through a mount", "into itself"];
+const REMOVES_SOURCE: [&str; 2] = ["through a mount", "--delete would remove it"];
 
 fn sync(ctl: &Ctl, words: &str) -> Value {
     ctl.ok(&format!("sync --json {words}")).json()

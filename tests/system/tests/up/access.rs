@@ -137,7 +137,7 @@ fn refusals_name_the_directories_that_a_limited_user_cannot_list() {
     let ann = limited(&ctl, folder.path(), "ann");
     ctl.ok("mkdir -p /team/x/deep");
     ctl.ok("grant ann /team/x writer");
-    ann.refused("log /team/x", &["kept in its directory", "no grant covers /team"]);
+    ann.refused("log /team/x", &["stored in its parent directory", "no grant covers /team"]);
     for path in ["/team/x/deep", "/team/x", "/team"] {
         ctl.ok(&format!("quota set {path} --bytes 1K"));
         ann.run_with(["put", "-", "/team/x/deep/f"], &[7; 2000])

@@ -315,7 +315,7 @@ fn put_keeps_old_version_if_source_changes_during_read() {
             log.write_all(b"one more line\n").unwrap();
             std::thread::sleep(Duration::from_millis(1));
         }
-        put.join().unwrap().refused(&["log", "changed while it was read; nothing was replaced"]);
+        put.join().unwrap().refused(&["log", "changed while it was being read; nothing was replaced"]);
     });
     assert_eq!(ctl.ok("stat --json /log").json()["size"], 64_u64 << 20);
     up.stop();

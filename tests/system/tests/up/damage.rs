@@ -172,7 +172,7 @@ fn sync_replaces_files_that_have_lost_data() {
     drop(ctl.run(["cat", "/d/known"]).code(1));
     let both = ctl.run(["sync", "eggs:/d", "eggs:/borrower"]).code(1);
     assert!(
-        both.stderr.contains("/borrower/known: it has lost data, and so has its source"),
+        both.stderr.contains("/borrower/known: both it and its source have lost data"),
         "{}",
         both.stderr
     );

@@ -138,7 +138,7 @@ fn bench_measures_cluster_and_local_disk_and_cleans_up_after_ctrl_c() {
     let ctl = up.ctl().with_variables(&[("TMPDIR", local.path().display().to_string())]);
     let bench = ctl.run("bench --size 2500K --files 20 --json".split(' ')).code(0);
     let notices =
-        bench.complaints().into_iter().map(|line| line.contains("for development")).collect::<Vec<_>>();
+        bench.complaints().into_iter().map(|line| line.contains("development build")).collect::<Vec<_>>();
     assert_eq!(notices, Vec::from_iter(cfg!(debug_assertions).then_some(true)), "{}", bench.stderr);
     let bench = bench.json();
     assert_eq!([&bench[0]["directory"], &bench[1]["directory"]], ["eggs:/", local.path().to_str().unwrap()]);

@@ -220,7 +220,7 @@ fn mkdir_all_is_one_atomic_request() {
         client.mkdir_all(deep(MKDIR_NAMES_MAX)).await.unwrap();
         let error = client.mkdir_all(format!("/e{}", deep(MKDIR_NAMES_MAX))).await.unwrap_err();
         assert_eq!(error.refusal(), Some(Refusal::TooDeep));
-        assert!(error.to_string().contains("257 directories are missing, at most 256"), "{error}");
+        assert!(error.to_string().contains("257 directories are missing, but at most 256"), "{error}");
         client.mkdir_all(deep(MKDIR_NAMES_MAX + 7)).await.unwrap();
     });
     up.ctl().ok("fsck");

@@ -76,7 +76,7 @@ fn files_expire_by_the_time_since_they_got_their_paths() {
     let came_at = client.now();
     for command in ["undelete /t/f", "undelete /t/many/7", "mv /enters /t/entered"] {
         assert!(
-            ctl.run(command.split(' ')).code(0).stderr.contains("the policy expire deletes"),
+            ctl.run(command.split(' ')).code(0).stderr.contains("the `expire` policy deletes"),
             "{command}"
         );
     }

@@ -212,7 +212,7 @@ fn a_handover_gives_its_user_no_more_rights() {
     for protected in ["/large", "/short"] {
         writer.refused(&format!("publish /walts {protected}"), &[DENIED, "its snapshots or policies"]);
     }
-    ctl.refused("publish /walts /home", &["so has the new directory"]);
+    ctl.refused("publish /walts /home", &["both it and the new directory"]);
     ann.refused("publish /home/next /q/site", &[DENIED, "no such grant"]);
     // Only the exchange step detects that this tree is too large, so all copied settings are rolled back.
     writer.refused("publish /wide /q/site", &["disk quota exceeded"]);
@@ -231,7 +231,7 @@ fn a_handover_gives_its_user_no_more_rights() {
     runtime.block_on(watch.changes()).unwrap();
     writer.ok("publish /next /q/site");
     assert!(matches!(runtime.block_on(watch.changes()).unwrap()[..], [KeyChange::Put(_)]));
-    ctl.refused("undelete -r --replace /next.replaced-by-publish --to /q/site", &["would end the grants"]);
+    ctl.refused("undelete -r --replace /next.replaced-by-publish --to /q/site", &["would remove the grants"]);
     ctl.assert_clean();
     up.stop();
 }

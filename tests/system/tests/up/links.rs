@@ -167,7 +167,7 @@ fn undelete_restores_tree_from_before_files_were_linked() {
     save(&up, "/other/b", b"2");
     ctl.run(["undelete", "-r", "/one", "--at", &after.to_string()])
         .code(1)
-        .says(&["/one/a", "written since"]);
+        .says(&["/one/a", "since been modified"]);
     up.stop();
 }
 

@@ -52,7 +52,7 @@ fn copied_cluster_does_not_use_disks_of_original() {
     let ctl = up.ctl();
     assert!(has(&ctl, "/file", 1));
     ctl.ok("rm /file");
-    ctl.run(["purge", "/", "--yes"]).code(1).says(&["runs from a copy"]);
+    ctl.run(["purge", "/", "--yes"]).code(1).says(&["is running from a copy"]);
     drop(ctl.run(["gc", "run"]).code(0));
     ctl.ok("purge / --yes");
     until("the blocks are erased", TOO_LONG, || (blocks(&ctl) == 0).then_some(()));
@@ -133,7 +133,7 @@ fn newer_backups_and_their_blocks_are_kept_until_discarded() {
     let up = Up::start_with(&restored, &options.iter().map(String::as_str).collect::<Vec<_>>());
     let ctl = up.ctl();
     until("status names the newer backup", TOO_LONG, || {
-        ctl.run(["status"]).text().contains("this cluster lacks").then_some(())
+        ctl.run(["status"]).text().contains("missing from this cluster").then_some(())
     });
     ctl.refused("gc run", &["--discard-newer"]);
     (0..3).for_each(|_| drop(ctl.back_up()));
@@ -167,7 +167,9 @@ fn blocks_of_discarded_timeline_are_erased() {
     shell(&data, "cp shard/clock ../image; rm -r shard; mv ../image shard");
     let up = Up::start(&data);
     let ctl = up.ctl();
-    until("a doubt", TOO_LONG, || ctl.run(["status"]).text().contains("this cluster lacks").then_some(()));
+    until("a doubt", TOO_LONG, || {
+        ctl.run(["status"]).text().contains("missing from this cluster").then_some(())
+    });
     fill(&ctl, 20);
     ctl.back_up();
     up.stop();
@@ -216,7 +218,7 @@ fn rollback_of_only_the_registry_is_detected() {
     up.stop();
     shell(&data, "rm -r shuckle/*; cp -a ../image/* shuckle");
     let up = Up::start(&data);
-    let is_in_doubt = || up.ctl().run(["status"]).text().contains("this cluster lacks");
+    let is_in_doubt = || up.ctl().run(["status"]).text().contains("missing from this cluster");
     until("a doubt", TOO_LONG, || is_in_doubt().then_some(()));
     up.ctl().refused("gc run", &["--discard-newer"]);
     up.ctl().refused("gc run --trust-clock", &["--discard-newer"]);

@@ -125,7 +125,7 @@ fn tree_copies_skip_placeholder_and_keep_earlier_copy() {
         }
         for command in &commands {
             let copied = ctl.run(command.split(' ')).code(0);
-            assert!(copied.stderr.contains("/d/new: it is left out"), "{command}: {}", copied.stderr);
+            assert!(copied.stderr.contains("/d/new: skipped"), "{command}: {}", copied.stderr);
         }
         for copy in ["/cp/d", "/sync"] {
             assert_eq!(ctl.names(copy), ["again", "empty"]);

@@ -50,7 +50,10 @@ fn new_tree_replaces_old_tree() {
         assert_is(&ctl, "/site", which);
         ctl.refused(&format!("ls {staging}"), &[staging, "no such file"]);
         // Publishing again without a newly staged tree is an error, regardless of earlier publishes.
-        ctl.refused(&format!("publish {staging} /site"), &[staging, "no such file", "/site has been there"]);
+        ctl.refused(
+            &format!("publish {staging} /site"),
+            &[staging, "no such file", "/site has been in place"],
+        );
         assert_is(&ctl, "/site", which);
     }
     // The old trees can be undeleted.
@@ -66,7 +69,10 @@ fn new_tree_replaces_old_tree() {
     // A single file must not replace a whole tree.
     ctl.refused("publish /other/x /site", &["/other/x: not a directory"]);
     ctl.refused("publish /site /other/x", &["/other/x: not a directory"]);
-    ctl.refused("publish /other /site", &["/site", "only a directory", "moves /other into it"]);
+    ctl.refused(
+        "publish /other /site",
+        &["/site", "only be replaced by another directory", "moves /other into it"],
+    );
     assert_is(&ctl, "/site", "four");
     assert_eq!(ctl.names("/"), ["old", "other", "site", "work"]);
     ctl.assert_clean();
@@ -107,7 +113,10 @@ fn purge_of_staging_directory_keeps_history_of_destination() {
         // Two names are kept for each replaced entry: its last name, and the staging name that leads back
         // from there.
         assert_eq!(spared("/stage")["old_name"], 4);
-        user.refused(&format!("purge --yes {top}/stage/next"), &["the retention of its former place"]);
+        user.refused(
+            &format!("purge --yes {top}/stage/next"),
+            &["the retention policy of its former location"],
+        );
         for path in ["site/below/f", "file"] {
             assert_eq!(user.ok(&format!("cat --at {before} {top}/prod/{path}")).text(), "old");
         }
@@ -321,5 +330,5 @@ fn expiry_of_staging_directory_does_not_apply_to_published_tree() {
     ctl.ok("publish /staging/run /site");
     assert!(!ctl.ok("policy get /site").text().contains("expire"));
     drop(ctl.run(["policy", "set", "/site", "expire=1d"]).code(0));
-    assert!(ctl.run(["publish", "/staging", "/site"]).code(0).stderr.contains("the policy expire deletes"));
+    assert!(ctl.run(["publish", "/staging", "/site"]).code(0).stderr.contains("the `expire` policy deletes"));
 }

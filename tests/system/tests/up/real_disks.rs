@@ -58,7 +58,7 @@ fn named_disks_are_remembered_followed_and_replaced() {
     fs::create_dir(&disks[6]).unwrap();
     for (options, words) in [
         (&["--disk", "g", "--disks", "7"][..], "--disks 7"),
-        (&["--disks", "7"], "named with --disk"),
+        (&["--disks", "7"], "specified with --disk"),
         (&["--disk", "g", "--disk", "link/"], "given twice"),
         (&["--disk", "a/below"], "inside the other"),
         (&["--disk", "a:HDD"], "formatted as FLASH"),
@@ -206,5 +206,8 @@ fn start_warns_when_earlier_s3_or_address_options_are_missing() {
     let _detached = Detached(&data);
     let said = up_in(folder.path(), &data, &["--detach"]).code(0).stderr;
     assert!(said.contains("an earlier start had --listen 0.0.0.0:0 --advertise 127.0.0.1:"), "{said}");
-    assert!(said.contains("S3 is off, but an earlier start had --s3 127.0.0.1:0"), "{said}");
+    assert!(
+        said.contains("S3 is off, but the cluster was previously started with --s3 127.0.0.1:0"),
+        "{said}"
+    );
 }

@@ -188,7 +188,7 @@ fn source_pattern_must_match_exactly_one_path() {
     sync(&ctl, "eggs:/g* eggs:/h1/");
     assert_eq!(ctl.names("/h1"), ["g1"]);
 
-    ctl.refused("sync eggs:/h? local", &["/h?: 2 paths match", "/h1", "/h2", "name one directory"]);
+    ctl.refused("sync eggs:/h? local", &["/h?: 2 paths match", "/h1", "/h2", "specify one directory"]);
     ctl.refused("sync eggs:/x? local", &["/x?", "no such file or directory"]);
     // An existing name is taken literally, not as a pattern.
     ctl.ok("mkdir /h?");

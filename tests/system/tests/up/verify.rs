@@ -234,7 +234,7 @@ fn why_reports_fetched_and_rebuilt_blocks() {
     let told = ctl.ok("why /f --json").json();
     assert_eq!(told["read"]["crc_right"], true);
     assert!(told["spans"][0]["rebuilt"].as_array().unwrap().contains(&0.into()), "{told}");
-    prints(&ctl.ok("why /f"), &["rebuilt from the others: data blocks 0", "the file's CRC is right"]);
+    prints(&ctl.ok("why /f"), &["rebuilt from the others: data blocks 0", "the file's CRC is correct"]);
     prints(&ctl.ok("stat /f"), &["layout=4+2", "domain=", &first]);
     up.stop();
 }
@@ -309,7 +309,7 @@ fn policies_are_set_as_they_are_printed() {
     assert_eq!(layout(0), (Some(1 << 20), Some(2), Some(1)));
     assert_eq!(spans.as_array().unwrap().len(), 2);
     assert_eq!(ctl.ok("cat /p/below/f").stdout, bytes(1_500_000, 1));
-    prints(&ctl.ok("policy set /p span=1M:10+4"), &["needs 14 FLASH disks, there are 6"]);
+    prints(&ctl.ok("policy set /p span=1M:10+4"), &["needs 14 FLASH disks, but there are 6"]);
     ctl.ok("ln -s /p /link");
     prints(&ctl.ok("policy set /link stripe=128K"), &["restripe /link"]);
     let secret = up.data().join("secret");

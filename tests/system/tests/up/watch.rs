@@ -141,7 +141,7 @@ fn watch_survives_outage_and_fails_on_history_gap() {
     let ann = ctl.with_login(folder.path().join("ann"));
     ctl.refused("watch /team/z", &["no such file"]);
     ann.refused("watch /team/y", &["permission denied"]);
-    ctl.refused("watch /team/x --cursor ann", &["not the cursor file"]);
+    ctl.refused("watch /team/x --cursor ann", &["not a valid watch cursor file"]);
 
     let from = now(&up).to_string();
     ctl.ok("touch /team/x/first");
@@ -150,7 +150,7 @@ fn watch_survives_outage_and_fails_on_history_gap() {
     let failed = failed.code(7);
     failed.says(&["exit code 7", &from]);
     assert!(failed.text().starts_with("added\t/team/x/first\nat\t"), "{failed:?}");
-    ctl.refused("watch /team/y --cursor c", &["the cursor of /team/x"]);
+    ctl.refused("watch /team/y --cursor c", &["a watch of /team/x"]);
 
     // A slow machine may miss the short timeout at the start.
     let mut watch = until("the watch begins", TOO_LONG, || {

@@ -288,7 +288,7 @@ fn timeout_error_lists_each_replicas_last_reply() {
     let said: Vec<(&str, &str)> =
         unanswered.said.iter().map(|(address, words)| (&**address, words.as_str())).collect();
     assert_eq!(said[0], ("a:1", "not me"));
-    assert!(said[1].0 == "b:1" && said[1].1.starts_with("no answer for "), "{said:?}");
+    assert!(said[1].0 == "b:1" && said[1].1.starts_with("no response for "), "{said:?}");
     assert_eq!(said[2], ("c:1", "unreachable"));
     assert_eq!(world.now.get(), 3 * LONG_SILENCE);
     assert!(world.renewals.get() > 0, "the map may be old");

@@ -105,7 +105,7 @@ fn print(out: &Out, drilled: &DrillOutcome) -> Outcome {
         return problems.iter().try_for_each(|problem| out.line(format_args!("{place}: failed: {problem}")));
     }
     out.line(format_args!(
-        "{place}: passed: the backup of {} has {} and {}, and fsck is clean; the blocks of {} are there, and {} were read",
+        "{place}: passed: the backup of {} contains {} and {}, and fsck is clean; the blocks of {} are present, and {} were read",
         times::readable(*cut),
         count(*files, "file", "files"),
         count(*directories, "directory", "directories"),

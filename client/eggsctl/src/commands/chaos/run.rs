@@ -85,11 +85,11 @@ impl ChaosRunArgs {
                 )))
             }
             eggs_chaos::Outcome::Nothing { stale } => {
-                let answers = count(stale, "stale or failed answer", "stale or failed answers");
+                let answers = count(stale, "stale or failed reply", "stale or failed replies");
                 print_line(context, format!("nothing found: {} passed, with {answers}", seeds(hunt.seeds)));
                 if stale == 0 {
                     warn(
-                        "no answer was stale or failed: the command is careful, or it shares no files between its mounts",
+                        "no reply was stale or failed: the command avoids stale reads, or it shares no files between its mounts",
                     );
                 }
                 Ok(())
@@ -128,7 +128,7 @@ fn report(context: &CommandContext, hunt: &Hunt, event: Event<'_>) {
             print_line(context, format!("seed {seed}: the command {verdict}"));
             output.lines().for_each(|line| print_line(context, format!("  | {line}")));
             if causes > 1 && hunt.shrinks {
-                print_line(context, format!("shrinking {causes} stale or failed answers"));
+                print_line(context, format!("shrinking {causes} stale or failed replies"));
             }
         }
     }
@@ -137,9 +137,9 @@ fn report(context: &CommandContext, hunt: &Hunt, event: Event<'_>) {
 fn print(context: &CommandContext, finding: &Finding, command: &[OsString]) {
     let headline = match (finding.answers.is_empty(), finding.is_smallest) {
         _ if finding.replays_failed.is_none() => "its trace is too long to be shrunk or replayed",
-        (true, _) => "it fails without any stale answer, so it can fail on a disk too",
+        (true, _) => "it fails without any stale reply, so it can also fail on a local disk",
         (false, true) => "it fails because of:",
-        (false, false) => "it fails with these answers, not all of which may matter:",
+        (false, false) => "it fails with these replies, some of which may be irrelevant:",
     };
     print_line(context, headline);
     finding.answers.iter().take(ANSWERS_SHOWN).for_each(|answer| print_line(context, format!("  {answer}")));
@@ -197,7 +197,7 @@ impl ChaosReplayArgs {
         let how = if ending.departure.is_some() {
             "after it had diverged from the trace"
         } else if ending.is_early {
-            "but it ended before the trace did"
+            "but it exited before the end of the trace"
         } else {
             "in the order of the trace"
         };

@@ -100,7 +100,7 @@ impl Drain {
                 0 => String::new(),
                 disks => format!("; {} new blocks again", count(disks, "disk takes", "disks take")),
             };
-            return format!("{host}: back in use; it gradually gets its share of replicas{disks}");
+            return format!("{host}: back in use; replicas will gradually move back to it{disks}");
         }
         let state = if left.is_empty() {
             "drained: no replica and no leader is left on it".to_owned()
@@ -109,12 +109,12 @@ impl Drain {
         };
         let disks = match disks {
             0 => "no disks are known to be on it".to_owned(),
-            _ if self.disks && self.no_wait => "its blocks move to other hosts".to_owned(),
+            _ if self.disks && self.no_wait => "its blocks are being moved to other hosts".to_owned(),
             _ if self.disks => {
                 format!("its disks are empty; once it has stopped: eggsctl disk forget --host {host}")
             }
             disks => format!(
-                "{} no new blocks; the blocks that are there stay: `eggsctl disk drain` moves them",
+                "{} no new blocks; existing blocks stay in place: `eggsctl disk drain` moves them",
                 count(disks, "disk takes", "disks take")
             ),
         };

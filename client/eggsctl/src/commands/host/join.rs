@@ -107,10 +107,7 @@ impl InvitationArg {
     async fn read(self) -> Outcome<Invitation> {
         let line = match self.line {
             Some(line) => line,
-            None => {
-                prompt::pasted("Paste the line of the invitation, then press Enter (it is not shown):")
-                    .await?
-            }
+            None => prompt::pasted("Paste the invitation line, then press Enter (it is not shown):").await?,
         };
         Ok(Invitation::parse(&line)?)
     }
@@ -193,7 +190,7 @@ fn what_comes_next(joined: &Joined) -> String {
         lines.extend(joined.invitations.iter().map(join));
     } else if joined.hosts_missing > 0 {
         lines.push(format!(
-            "next: the cluster waits for {hosts}. `eggsctl host invite` prints a line for one"
+            "next: the cluster is waiting for {hosts}. `eggsctl host invite` prints an invitation for one host"
         ));
     } else if joined.disks < 2 {
         lines.push(
@@ -212,12 +209,7 @@ fn what_comes_next(joined: &Joined) -> String {
 fn next_steps(cluster: &str, path: &Path, addresses: &[String]) -> String {
     let file = quoted(path.as_os_str().as_encoded_bytes());
     format!(
-        "{file} has the secret of cluster {cluster}\n\
-         next, on this host:\n  \
-           chown eggsfs: {file}\n  \
-           in /etc/eggsfs, set `peers` (shuckle.toml) and `shuckle` (the others) to the addresses of all hosts, this one's too; the others: {addresses:?}\n  \
-           in each file there, set `listen` and `advertise` to this host's own address\n  \
-           start the services"
+        "{file} contains the secret of cluster {cluster}\nnext, on this host:\n  chown eggsfs: {file}\n  in /etc/eggsfs, set `peers` (shuckle.toml) and `shuckle` (the other files) to the addresses of all hosts, including this one; the other hosts: {addresses:?}\n  in each file there, set `listen` and `advertise` to this host's own address\n  start the services"
     )
 }
 
@@ -233,7 +225,7 @@ mod tests {
             "/var/lib/eggsfs/secret has the secret of cluster 07\n\
              next, on this host:\n  \
                chown eggsfs: /var/lib/eggsfs/secret\n  \
-               in /etc/eggsfs, set `peers` (shuckle.toml) and `shuckle` (the others) to the addresses of all hosts, this one's too; the others: [\"eggs1:5000\", \"eggs2:5000\"]\n  \
+               in /etc/eggsfs, set `peers` (shuckle.toml) and `shuckle` (the other files) to the addresses of all hosts, this one's too; the others: [\"eggs1:5000\", \"eggs2:5000\"]\n  \
                in each file there, set `listen` and `advertise` to this host's own address\n  \
                start the services"
         );

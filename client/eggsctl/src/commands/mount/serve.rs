@@ -66,7 +66,7 @@ impl MountArgs {
         };
         let connecting = tokio::time::timeout(timeout, connecting);
         context.with_waiting_message(shuckle, timeout, connecting).await.unwrap_or_else(|_| {
-            let tried = format!("no answer from {}", shuckle.join(", "));
+            let tried = format!("no response from {}", shuckle.join(", "));
             Err(ClientError::Unreachable { tried, after: timeout })
         })
     }

@@ -105,7 +105,7 @@ pub(super) fn plan(plan: &RestorePlan, now: Time) -> String {
     };
     lines.push(("backup", format!("taken {}, {age}, from {}", local(plan.cut), plan.place)));
     if !plan.is_promised {
-        let why = "the cluster has made a later backup, and may have erased blocks of files that were deleted or moved since this one";
+        let why = "the cluster has created a later backup, and may have erased blocks of files that were deleted or moved since this one";
         lines.push(("warning", why.to_owned()));
     }
     lines.extend(completeness(plan).map(|words| ("contents", words)));
@@ -154,13 +154,13 @@ fn readability(plan: &RestorePlan) -> String {
     let at_least = if plan.unreadable.may_be_more { "at least " } else { "" };
     match plan.unreadable.files {
         0 if !plan.unreadable.may_be_more && !plan.is_promised => {
-            "no living file needs a disk or bucket that was not given".to_owned()
+            "no live file needs a disk or bucket that was not given".to_owned()
         }
         0 if !plan.unreadable.may_be_more => {
-            "all living files can be read from the given disks and buckets".to_owned()
+            "all live files can be read from the given disks and buckets".to_owned()
         }
         files => format!(
-            "{at_least}{} bytes that only the missing disks or buckets have",
+            "{at_least}{} data that is stored only on the missing disks or buckets",
             count(files, "living file lacks", "living files lack")
         ),
     }
@@ -172,7 +172,7 @@ fn users(plan: &RestorePlan) -> String {
         "none".to_owned()
     } else {
         format!(
-            "{}; users, logins, keys and links that were revoked after the backup are back",
+            "{}; users, logins, keys and links that were revoked after the backup are valid again",
             names.join(", ")
         )
     }
@@ -193,8 +193,10 @@ fn secret(plan: &RestorePlan) -> String {
         Some(path) => {
             format!("{}; if it is the old cluster's, logins and access keys stay valid", path.display())
         }
-        None => "a new one, so all logins and access keys become invalid; --secret-file names the old one"
-            .to_owned(),
+        None => {
+            "a new one, so all logins and access keys become invalid; use --secret-file to keep the old one"
+                .to_owned()
+        }
     }
 }
 
@@ -207,7 +209,7 @@ fn replicas(plan: &RestorePlan) -> Option<String> {
     } else {
         "`eggsctl up` runs a restored cluster as one host, without --replicas".to_owned()
     };
-    (old > 1 && !plan.is_read_only).then(|| format!("1, where the old cluster had {old}; {way}"))
+    (old > 1 && !plan.is_read_only).then(|| format!("1 (the old cluster had {old}); {way}"))
 }
 
 /// Returns whether the packaged services will run the cluster, rather than `eggsctl up`.
@@ -219,13 +221,13 @@ fn changes(plan: &RestorePlan) -> Vec<String> {
     let disks = (!plan.disks.is_empty()).then(|| count(plan.disks.len() as u64, "disk", "disks"));
     let taken = disks.into_iter().chain(plan.buckets.iter().cloned()).collect::<Vec<_>>().join(" and ");
     let mut changes = vec![if plan.is_read_only {
-        format!("only read {taken}; files that the old cluster erases from now on become unreadable")
+        format!("use {taken} read-only; files that the old cluster erases from now on become unreadable")
     } else {
         format!("take over {taken}, which the old cluster can never use again; for a trial, use --read-only")
     }];
     if !plan.old_stores.is_empty() {
         let stores = plan.old_stores.iter().map(|store| store.display().to_string()).collect::<Vec<_>>();
-        changes.push(format!("move {} aside, into a folder {} there", stores.join(", "), plan.aside));
+        changes.push(format!("move {} into a folder {} in the same location", stores.join(", "), plan.aside));
     }
     changes.push(format!("write the metadata of a new cluster with one host into {}", plan.data.display()));
     changes
@@ -238,12 +240,12 @@ fn commands(plan: &RestorePlan, cloud: &eggs_cloud::Settings) -> Vec<(String, &'
         return trial(plan, cloud);
     }
     let mut commands = vec![start(plan, cloud)];
-    commands.push((command("verify -r / --history"), "read all files, and name those that are damaged"));
+    commands.push((command("verify -r / --history"), "read all files, and list the damaged ones"));
     if let Some(instant) = plan.complete_at.filter(|_| plan.unreadable.files > 0) {
         let back = command(&format!("sync --at {} --delete eggs:/ eggs:/", times::rfc3339(instant)));
         commands.push((
             back,
-            "go back to the instant up to which the bucket is complete, if the disks are lost for good",
+            "roll back to the last time for which the bucket is complete, if the disks are permanently lost",
         ));
     }
     if plan.secret.is_none() && !plan.contents.users.is_empty() {
@@ -263,7 +265,7 @@ fn commands(plan: &RestorePlan, cloud: &eggs_cloud::Settings) -> Vec<(String, &'
     }
     commands.push((
         command("gc run"),
-        "when all disks that still exist are back: resume collection and exports, and repair the blocks of the other disks",
+        "when all surviving disks are back online: resume garbage collection and exports, and repair the blocks of the other disks",
     ));
     if plan.missing.iter().any(|disk| !disk.is_bucket) {
         commands.extend(write_off_disk_commands(plan));
@@ -275,7 +277,7 @@ fn trial(plan: &RestorePlan, cloud: &eggs_cloud::Settings) -> Vec<(String, &'sta
     let (up, _) = start(plan, cloud);
     let data = quoted(plan.data.as_os_str().as_encoded_bytes());
     vec![
-        (format!("{up} --listen {TRIAL_ADDRESS}"), "start it beside the running cluster"),
+        (format!("{up} --listen {TRIAL_ADDRESS}"), "start it alongside the running cluster"),
         (
             format!("eggsctl --shuckle {TRIAL_ADDRESS} ls /"),
             "list it; get, sync, verify and mount work in the same way",
@@ -289,15 +291,15 @@ fn trial(plan: &RestorePlan, cloud: &eggs_cloud::Settings) -> Vec<(String, &'sta
 fn write_off_disk_commands(plan: &RestorePlan) -> Vec<(String, &'static str)> {
     let purge = (plan.unreadable.files > 0).then_some((
         "purge --yes PATH",
-        "for each lost file, once it is deleted or replaced: its disks cannot be written off before that",
+        "for each lost file, once it is deleted or replaced: its disks cannot be written off until then",
     ));
     let doctor = (
         "doctor",
-        "if disks are lost for good: add new ones, and remove the old ones with the commands that this prints",
+        "if disks are permanently lost: add new ones, and remove the old ones with the commands that this prints",
     );
     let restripe = (!plan.buckets.is_empty()).then_some((
         "restripe --wait /",
-        "when those disks are removed, and not earlier: bring the files from the bucket to the new ones",
+        "only after those disks are removed: move the files from the bucket to the new disks",
     ));
     let steps = purge.into_iter().chain([doctor]).chain(restripe);
     steps.map(|(words, purpose)| (format!("eggsctl {words}"), purpose)).collect()

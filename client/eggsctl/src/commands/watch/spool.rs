@@ -72,7 +72,7 @@ impl BatchSpool {
 }
 
 pub fn failure(error: io::Error) -> CommandFailure {
-    CommandFailure::io(format_args!("the batch in {}", std::env::temp_dir().display()), &error)
+    CommandFailure::io(format_args!("the temporary batch file in {}", std::env::temp_dir().display()), &error)
 }
 
 fn line(difference: &Difference) -> String {

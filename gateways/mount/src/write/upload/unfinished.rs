@@ -34,7 +34,7 @@ impl VersionUpload {
                 Err(error) if is_transient(&error) => self.wait(&error).await,
                 // The shard may reach the required level slightly later than the cluster.
                 Err(error) => {
-                    tracing::warn!(file = %self.name(), %error, "cannot park written data; keeping it as a deleted file");
+                    tracing::warn!(file = %self.name(), %error, "cannot store written data as a temporary version; keeping it as a deleted file");
                     break;
                 }
                 Ok(None) => break,

@@ -49,7 +49,7 @@ fn fsck_finds_damaged_pieces_and_loans() {
     for ((key, value), invariant, words) in [
         ((schema::loan_key(first, second), None), "LN-1", "without a loan"),
         ((schema::file_key(first), None), "LN-1", "which does not exist"),
-        ((schema::file_key(first), None), "LN-1", "is lent to"),
+        ((schema::file_key(first), None), "LN-1", "is shared with"),
         (pieces(&|row| row.pieces[0].source_offset = 1), "LN-1", "ends after its source"),
         (pieces(&|row| row.pieces[1].source_offset = 1), "LN-1", "ends after its source"),
         (file(first, &|row| row.lenders.clear()), "LN-1", "not listed"),

@@ -223,7 +223,7 @@ fn older_backup_restores_files_purged_since() {
     until("the backups are removed", TOO_LONG, || cloud.keys("flat/backup").is_empty().then_some(()));
     // The old cluster's snapshot is kept until an admin has reviewed the restore.
     let accepted = ctl.run(["gc", "run"]).code(0).stderr;
-    assert!(accepted.contains("has changes that this cluster lacks"), "{accepted}");
+    assert!(accepted.contains("contains changes that are missing from this cluster"), "{accepted}");
     until("their snapshots are removed", TOO_LONG, || {
         (!ctl.ok("snapshot ls").text().contains("backup-")).then_some(())
     });

@@ -90,7 +90,7 @@ fn cluster_copy_that_starts_first_is_read_only() {
     let (original, ctl) = cloud.up();
     put(&ctl, "/c/new", &bytes(SMALL, 3)).ok();
     // The copy has taken the export, so the original must take it back.
-    until_listed(&ctl, "another image of it");
+    until_listed(&ctl, "another copy of it");
     ctl.ok(ADD_EXPORT);
     until_complete(&ctl);
     assert_eq!(cloud.keys("mirror"), ["old"]);

@@ -259,7 +259,7 @@ fn older_image_does_not_modify_bucket_until_export_is_added_again() {
     let (up, ctl) = cloud.up_with(&[], &[]);
     ctl.ok("rm /data/one");
     until("the export is refused", TOO_LONG, || {
-        ctl.ok("export ls").text().contains("another image").then_some(())
+        ctl.ok("export ls").text().contains("another copy").then_some(())
     });
     assert_eq!(cloud.keys("mirror"), ["one", "two"]);
     ctl.ok("export add /data s3://eggs/mirror");

@@ -229,7 +229,7 @@ fn a_copy_is_tried(site: &mut Site) {
     fs::rename(&data, &original).unwrap();
     copy(&original, &data);
     site.start();
-    site.assert_in_doubt(&["runs from a copy", "eggsctl gc run"]);
+    site.assert_in_doubt(&["is running from a copy", "eggsctl gc run"]);
     site.stop();
     remove_folder(&data);
     fs::rename(&original, &data).unwrap();
@@ -259,7 +259,7 @@ fn shards_go_back(site: &mut Site) {
     let places = site.disks().into_iter().filter(|disk| has_backup(disk));
     let manifests = places.flat_map(|disk| backup_files(&disk, "manifest")).collect::<Vec<_>>();
     site.start();
-    site.assert_in_doubt(&["has changes that this cluster lacks", "eggsctl restore"]);
+    site.assert_in_doubt(&["contains changes that are missing from this cluster", "eggsctl restore"]);
     site.ctl.refused("gc run", &["--discard-newer"]);
     site.back_up();
     assert!(manifests.iter().all(|manifest| manifest.exists()));
@@ -270,7 +270,7 @@ fn shards_go_back(site: &mut Site) {
     site.start();
     assert!(site.ctl.ok("cat /kept/new").stdout == bytes(SIZE, 2));
     site.back_up();
-    site.assert_in_doubt(&["has changes that this cluster lacks", "was restored"]);
+    site.assert_in_doubt(&["contains changes that are missing from this cluster", "was restored"]);
     // The bucket may have a later backup of the other line, which a restore from the disks has not seen.
     site.run("gc run --discard-newer");
 }

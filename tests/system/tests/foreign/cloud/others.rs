@@ -183,7 +183,7 @@ fn sync_handles_azure_naming_ordering_and_folders() {
     }
     ctl.ok("sync tree eggs:/a");
     let said = ctl.run(["sync", "--delete", "eggs:/a", "az://eggs/p"]).code(1).stderr;
-    assert_eq!(said.matches("it is left out").count(), left_out.len(), "{said}");
+    assert_eq!(said.matches("skipped").count(), left_out.len(), "{said}");
     assert_eq!(cloud.keys("p"), kept);
     for name in left_out {
         fs::remove_file(cloud.path("tree").join(name)).unwrap();

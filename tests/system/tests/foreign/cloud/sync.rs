@@ -139,7 +139,7 @@ fn unpublished_files_do_not_create_or_modify_objects() {
         }
     });
     let synced = ctl.run(sync.split(' ')).code(0);
-    assert!(synced.stderr.contains("/a/new: it is left out"), "{}", synced.stderr);
+    assert!(synced.stderr.contains("/a/new: skipped"), "{}", synced.stderr);
     cloud.assert_has("p", "tree");
     up.stop();
 }
@@ -181,7 +181,7 @@ fn sync_accepts_empty_bucket_but_rejects_empty_prefix() {
     let cloud = Cloud::start(Software::Minio);
     let (up, ctl) = cloud.up_with(&[], &[]);
     let bucket = cloud.server.url("");
-    ctl.refused(&format!("sync {bucket}mistyped eggs:/a"), &["no objects below it"]);
+    ctl.refused(&format!("sync {bucket}mistyped eggs:/a"), &["no objects under this prefix"]);
     ctl.ok(&format!("sync {bucket} eggs:/a"));
     assert_eq!(ctl.names("/"), ["a"]);
 

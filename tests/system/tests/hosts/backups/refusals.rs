@@ -123,7 +123,7 @@ fn refused_or_killed_restore_loses_nothing() {
     let remains = SurvivingDisks { ctl, disks: default_disks(&data), data };
 
     // The copied disks have no lock that would show that their cluster is still running.
-    remains.assert_refused(None, &["still answers at", &up.address().to_string()]);
+    remains.assert_refused(None, &["is still responding at", &up.address().to_string()]);
     up.stop();
     Up::start(&stranger).stop();
     remains.assert_refused(Some(&stranger), &["different clusters"]);

@@ -22,13 +22,13 @@ fn fsck_restores_missing_loans_and_releases_stale_ones() {
     let report = ctl.run(["fsck", "--json"]).code(1).json();
     assert!(report["loans_restored"] == 1 && report["loans_returned"] == 1, "{report}");
     assert_eq!(report["findings"].as_array().unwrap().len(), 1, "{report}");
-    assert!(cluster.purge("/a/source").contains("stay stored"));
+    assert!(cluster.purge("/a/source").contains("remain stored"));
     ctl.assert_clean();
     cluster.check();
 
     cluster.runtime.block_on(lose_loan(&cluster.client, lender, borrower));
     let said = ctl.run(["fsck"]).code(1).text();
-    assert!(said.contains(&format!("file {borrower} uses bytes of {lender}, which is gone")), "{said}");
+    assert!(said.contains(&format!("file {borrower} shares data from {lender}, which is gone")), "{said}");
     cluster.leaves_nothing();
 }
 

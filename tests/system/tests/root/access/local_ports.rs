@@ -52,7 +52,7 @@ fn impostor_on_a_service_port_receives_no_credentials() {
         let forger = take_port(address);
         until("the shard has tried again", TOO_LONG, || (forger.count() > 2).then_some(()));
         drop(shard);
-        let why = ["does not encrypt"];
+        let why = ["does not use encryption"];
         ctl.with_login(&login).run(["ls", "/", "--timeout", "500ms"]).says(&why);
         ctl.with(
             &format!("host join {} --timeout 500ms --secret-file", invitation.trim()),
@@ -141,11 +141,11 @@ fn another_users_port_gets_no_secret_with_0_1_0() {
             let words = "gc pause --timeout 1s --secret-file";
             let secret = data.join("secret");
             std::fs::copy(&secret, &copy).unwrap();
-            up.ctl().with(words, &[copy.as_os_str()]).says(&["does not encrypt", "user 333 runs it"]);
+            up.ctl().with(words, &[copy.as_os_str()]).says(&["does not use encryption", "user 333 runs it"]);
             // The file's owner already has the secret, just as the `eggsfs` user does when root runs a
             // command.
             let said = up.ctl().with(words, &[secret.as_os_str()]).stderr;
-            assert!(!said.contains("does not encrypt"), "{said}");
+            assert!(!said.contains("does not use encryption"), "{said}");
         }
     });
 }

@@ -49,7 +49,7 @@ fn user_sees_only_current_and_past_paths_to_granted_areas() {
     assert_eq!(std::fs::read(copy.join("x/f")).unwrap(), b"hers");
     assert_eq!(std::fs::read_dir(&copy).unwrap().count(), 2);
     let synced = ann.with("sync --delete eggs:/other", &[copy.as_os_str()]);
-    synced.refused(&["needs a grant for the whole source"]);
+    synced.refused(&["requires a grant for the whole source"]);
 
     // The running client's pass predates the move.
     runtime.block_on(async {

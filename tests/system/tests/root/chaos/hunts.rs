@@ -56,7 +56,7 @@ rules! {
     estale: "--preset nfs", "ESTALE: a removed it";
     silly_rename: "--preset nfs", "stays as .nfs";
     appends: "--preset nfs", "appended at";
-    write_errors: "--preset nfs --fail write:*:ENOSPC:0.3", "its error comes at the next close";
+    write_errors: "--preset nfs --fail write:*:ENOSPC:0.3", "its error is reported at the next close";
     locks: "--preset nfs", "(contents cached for";
     nocto: "--preset nfs-nocto", "cached for";
     nolock: "--preset nfs-nolock", "(locks are per client)";
@@ -88,7 +88,10 @@ fn a_failure_is_shrunk_kept_and_replayed() {
     assert_has(&replayed.stderr, "b: read needed: ");
     let other = with_script(&scene, &format!("replay {trace}"), r#"mkdir "$b/d""#).code(0);
     assert_has(&other.stderr, "is `b: lookup d`, but the trace has `a: ");
-    assert_has(&scene.chaos(&format!("replay {trace} -- true")).code(0).text(), "ended before the trace did");
+    assert_has(
+        &scene.chaos(&format!("replay {trace} -- true")).code(0).text(),
+        "exited before the end of the trace",
+    );
     assert!(!scene.has_mounts());
 }
 
@@ -135,7 +138,7 @@ fn each_mount_runs_the_command() {
     );
     with_script(&scene, "run --each --clients 3 --seeds 2 --seed 7", &script)
         .code(0)
-        .says(&["warning", "no answer was stale"]);
+        .says(&["warning", "no reply was stale"]);
     let ran = read(scene.path("ran"));
     let mut ran: Vec<&str> = ran.lines().skip(3).collect();
     ran.sort_unstable();
@@ -150,7 +153,7 @@ fn errors_other_than_findings_use_a_different_exit_code() {
     assert_has(&broken, "  | always\neggsctl: chaos: the command failed with exit code 3 on a plain mirror");
     assert_has(
         &with_script(&scene, "run --timeout 200ms", r#"cd "$a"; sleep 600"#).code(2).stderr,
-        "did not end within 200ms",
+        "did not finish within 200ms",
     );
     fs::write(scene.path("text"), "no trace\n").unwrap();
     for (words, reason) in [

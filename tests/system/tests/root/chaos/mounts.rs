@@ -31,7 +31,7 @@ fn unsuitable_paths_are_refused() {
     for (words, reason) in [
         ("missing empty", "missing: no such file or directory"),
         ("file empty", "file: not a directory"),
-        ("backing missing", "missing: no such file or directory; make the mountpoint first"),
+        ("backing missing", "missing: no such file or directory; create the mountpoint first"),
         ("backing file", "file: not a directory"),
         ("backing full", "not empty"),
         ("backing m/a", "already mounted"),
@@ -40,9 +40,9 @@ fn unsuitable_paths_are_refused() {
         ("empty empty", "inside each other"),
         ("backing empty --log-file empty/log", "must not be in a chaos mount"),
         ("backing empty --trace m/a/trace", "must not be in a chaos mount"),
-        ("backing empty --trace backing/trace", "must not be in the backing"),
-        ("backing empty --log-file backing/inside/log", "must not be in the backing"),
-        ("backing empty --log-dir backing", "must not be in the backing"),
+        ("backing empty --trace backing/trace", "must not be inside the backing"),
+        ("backing empty --log-file backing/inside/log", "must not be inside the backing"),
+        ("backing empty --log-dir backing", "must not be inside the backing"),
         ("backing empty --log-file new/../m/a/log", "`..` after a directory that does not exist"),
         ("backing empty --log-file dangling.log", "a dangling symbolic link"),
         ("backing empty --log-dir . --client-id dangling", "symbolic links"),
@@ -67,9 +67,9 @@ fn unsuitable_paths_are_refused() {
 fn invalid_values_are_usage_errors() {
     let scene = ChaosFixture::new();
     for (option, reason) in [
-        ("--meta-ttl -5", "a time from 0"),
-        ("--write-delay soon", "a time from 0"),
-        ("--drop-prob 1.5", "a chance from 0 to 1"),
+        ("--meta-ttl -5", "a duration from 0"),
+        ("--write-delay soon", "a duration from 0"),
+        ("--drop-prob 1.5", "a probability from 0 to 1"),
         ("--seed x", "a 64-bit integer"),
         ("--client-id a/b", "without a slash"),
         ("--preset afs", "nfs-nocto"),
@@ -80,7 +80,7 @@ fn invalid_values_are_usage_errors() {
     }
     assert_has(
         &finish(scene.command("mount backing m").env("CHAOSFS_DROP_PROB", "often")).code(2).stderr,
-        "a chance",
+        "a probability",
     );
     scene.chaos("umount --mount-base missing").code(0).says(&["warning", "missing: no such file"]);
     assert_has(&scene.chaos("umount").code(2).stderr, "--mount-base");

@@ -135,7 +135,7 @@ fn only_dead_mounts_are_replaced() {
     let first = mount.process().unwrap();
     fs::create_dir(folder.path().join("other")).unwrap();
     let inside = format!("mount --log {} other", mountpoint.join("log").display());
-    ctl.refused(&inside, &["it is in a mount of a cluster"]);
+    ctl.refused(&inside, &["it is inside an EggsFS mount"]);
 
     // The mount counts as alive even if its record is gone.
     let records = fs::read_dir("/run/eggsfs/mounts").unwrap().flatten();

@@ -188,7 +188,7 @@ fn dead_cache_disk_fails_only_files_staged_on_it() {
     assert_eq!(Errno::from_io_error(&doomed.sync_all().unwrap_err()), Some(Errno::IO));
     drop(doomed);
     until("the log says why", TOO_LONG, || {
-        mount.process().said().contains("--cache-dir has lost").then_some(())
+        mount.process().said().contains("lost on the --cache-dir disk").then_some(())
     });
     assert!(up.ctl().ok("cat /kept").stdout == bytes(STAGED, 1));
 

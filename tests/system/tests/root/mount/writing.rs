@@ -249,7 +249,7 @@ fn all_kinds_of_file_modification_work() {
     // The cache directory, which holds unpublished data, must not be inside a mount.
     let inside = format!("mount --log other.log --cache-dir {} other", text(&at("cache")));
     fs::create_dir(folder.path().join("other")).unwrap();
-    ctl.refused(&inside, &["it is in a mount of a cluster"]);
+    ctl.refused(&inside, &["it is inside an EggsFS mount"]);
     mount.stop();
     up.stop();
 }

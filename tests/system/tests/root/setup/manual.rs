@@ -78,7 +78,7 @@ fn grow() {
     third.ok("systemctl stop eggsfs.target");
     first.refused("eggsctl up -d --listen 127.0.0.1:5000", "--listen 0.0.0.0:5000 --advertise eggs1:5000");
     let said = first.ok("eggsctl up -d 2>&1");
-    assert!(said.contains("still waits for its other hosts"), "{said}");
+    assert!(said.contains("is still waiting for its other hosts"), "{said}");
     assert!(!said.contains("EGGS_SHUCKLE"), "the login is of this cluster: {said}");
     second.ok("systemctl start eggsfs.target");
     assert_eq!(second.ok("eggsctl mkdir /d && eggsctl cat /f | cksum"), sum);
