@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn disk_list_is_rejected_as_a_single_path() {
+    fn list_of_disks_given_as_one_path_is_rejected() {
         for list in ["/a:HDD, /b:HDD", "a,b:HDD", "/a:HDD /b:HDD", "/a:HDD;/b:HDD", " /a:HDD", "~/a:HDD"] {
             assert!(list.parse::<DiskSpec>().is_err(), "{list}");
         }

@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn golden_cursor() {
+    fn cursor_encoding_is_stable() {
         let way = vec![
             RestripePosition { directory: 1, after: "a".into() },
             RestripePosition { directory: 2, after: Bytes::new() },

@@ -53,7 +53,7 @@ mod tests {
     }
 
     #[test]
-    fn one_older_store_keeps_the_level_down() {
+    fn one_store_of_an_older_version_keeps_the_feature_level_down() {
         let mut map = ClusterMapReply::default();
         assert_eq!((of_all(&map, SHARD), of_cluster(&map)), (0, 0));
         map.stores = vec![store(SHARD, 1), store(StoreKind::StoreCrossdir, 0), store(SHARD, 2)];

@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn golden_certificate() {
+    fn write_certificate_encoding_is_stable() {
         // Certificates are never stored, but both ends of the wire must agree on them across versions.
         let mac = write_certificate(&[1; 32], BlockServiceId(2), BlockId(3), 4, 5);
         assert_eq!(hex(&mac), GOLDEN);

@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shortened_map_is_restored_after_any_row_changes() {
+    fn delta_encoded_map_is_reconstructed_after_any_row_changes() {
         let map = |ids: &[u64], last_seen| pb::ClusterMapReply {
             stores: ids.iter().map(|&id| pb::StoreInfo { id, last_seen, ..Default::default() }).collect(),
             ..Default::default()

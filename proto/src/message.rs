@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields_share_the_buffer() {
+    fn decoded_fields_share_the_input_buffer() {
         let xattr = pb::ExtendedAttribute { name: "user.a".into(), value: vec![7; 100].into() };
         let row = pb::DirectoryRow { owner: 1, xattrs: vec![xattr.clone(), xattr], ..Default::default() };
         let bytes = Bytes::from(row.encode_to_vec());

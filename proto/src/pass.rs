@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn only_passes_with_an_id_encode_the_level_4_fields() {
+    fn only_access_tokens_with_an_id_encode_the_level_4_fields() {
         let owner = Some(Owner { uid: 1000, gid: 100 });
         let full = Pass { id: 2, ways: vec![10, 255], owner, ..limited() };
         for (pass, beginning) in [
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn modified_pass_is_rejected() {
+    fn modified_access_token_is_rejected() {
         assert_eq!(Pass::open(&pass().sign(&KEY), &KEY), Some(pass()));
         let text = limited().sign(&KEY);
         assert!(text.starts_with("ann:none:3:9:0r,7w,9a:"), "{text}");
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn pass_expires_by_epoch_or_when_its_user_is_removed() {
+    fn access_token_expires_by_epoch_or_when_its_user_is_removed() {
         let good = |epoch, removed: &[u64]| {
             let access = Access { closed: true, epoch, removed: removed.to_vec() };
             (pass().is_good(&access), Pass::of_daemon().is_good(&access))
@@ -251,7 +251,7 @@ mod tests {
 
     /// Daemons of different versions check each other's passes.
     #[test]
-    fn golden_pass() {
+    fn access_token_encoding_is_stable() {
         assert_eq!(pass().sign(&key(&[1; 32])), GOLDEN);
     }
 

@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn new_contents_drop_the_notes_and_keep_other_xattrs() {
+    fn new_contents_drop_s3_metadata_and_keep_other_xattrs() {
         let own = xattrs(&["user.own", "user.mtime", "user.changed", "trusted.a", TAGS]);
         let mut all = [xattrs(&[SOURCE_ETAG, "user.iv"]), own.clone()].concat();
         all.push((RECORD.into(), r#"{"etag":"0","v":1}"#.into()));
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn object_from_0_3_0_loses_the_well_known_notes() {
+    fn new_contents_drop_well_known_s3_client_xattrs_of_object_from_0_3_0() {
         let mut all = xattrs(&[RECORD, "user.mtime", "user.md5chksum", "user.s3cmd-attrs", "user.own"]);
         drop_notes(&mut all);
         assert_eq!(all, xattrs(&["user.own"]));
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn replacement_keeps_name_scoped_properties_but_not_setid() {
+    fn replacing_file_keeps_owner_mode_and_acl_but_not_setid_bits() {
         let kept = xattrs(&["security.selinux", "system.posix_acl_access"]);
         let all = [xattrs(&[RECORD, TAGS, CAPABILITIES, "eggs.links", "user.own"]), kept.clone()].concat();
         let old = Permissions { mode: 0o6750, uid: 1, gid: 2, xattrs: all };

@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn a_caller_gets_the_tickets_that_it_needs() {
+    fn caller_gets_tickets_only_for_rights_that_its_cluster_role_lacks() {
         let subjects = |role, in_area| {
             tickets(&user(1, role, in_area)).iter().map(|ticket| ticket.subject).collect::<Vec<_>>()
         };
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn file_in_reserved_places_needs_its_identity_ticket() {
+    fn publishing_into_reserved_blocks_needs_a_ticket_for_the_file_identity() {
         let more = Some(pb::MoreAttributes { identity: 13, ..Default::default() });
         let contents = Some(pb::ReservedContents { more, ..Default::default() });
         let link = Op::LinkEden(pb::LinkEden { contents, ..Default::default() });

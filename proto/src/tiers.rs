@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn prefixes_overlap_by_whole_names() {
+    fn bucket_prefixes_overlap_only_at_whole_path_components() {
         assert!(
             overlap("s3://b/x", "s3://b/x")
                 && overlap("s3://b", "s3://b/x")

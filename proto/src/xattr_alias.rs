@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn notes_that_are_set_again_after_a_write_stay_hidden() {
+    fn stale_s3_metadata_copied_back_after_a_write_stays_hidden() {
         // rsync sets the list only if it is short.
         for first in [1, 2] {
             let mut xattrs = object("{}");
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn only_waiting_notes_survive_a_write() {
+    fn copied_s3_metadata_is_kept_only_if_the_write_came_after_its_mtime() {
         for (written_at, kept) in [(8, object("{}")), (7, Xattrs::new())] {
             let mut xattrs = object("7 {}");
             outdate(&mut xattrs, Time(written_at));
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn notes_are_valid_only_with_matching_mtime() {
+    fn copied_s3_metadata_is_valid_only_with_matching_mtime() {
         let stored: Xattrs = vec![(RECORD.into(), "{}".into()), ("user.md5".into(), "1 2".into())];
         let show = |(name, value): &(Bytes, Bytes)| {
             (name.clone(), shown_value(name, value, Some(Time(7_000_000_005))))

@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn refusal_is_logged_with_its_object() {
+    fn refused_operation_is_logged_with_its_directory_and_name() {
         let refused = |ops: Vec<write_op::Op>| {
             let ops = ops.into_iter().map(|op| pb::WriteOp { op: Some(op) }).collect();
             let answer = Answer::Error(ShardError::Unauthorized.bare());

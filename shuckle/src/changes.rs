@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn routine_work_and_writers_get_no_stored_entry() {
+    fn routine_work_and_changes_by_writers_are_not_stored_in_the_audit_log() {
         let has_entry = |op, role| {
             entry(
                 &op,

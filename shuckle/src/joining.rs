@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_first_founds_and_only_when_all_others_have_no_cluster() {
+    fn only_the_first_peer_founds_a_cluster_and_only_if_no_other_peer_has_one() {
         let of = |greetings: &[Greeting]| -> Vec<(String, Greeting)> {
             greetings.iter().map(|greeting| ("h:1".to_owned(), greeting.clone())).collect()
         };

@@ -173,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn items_are_gathered_with_their_continuations() {
+    fn invariants_are_extracted_from_crate_docs_with_their_continuation_lines() {
         let source = "//! A crate.\n//!\n//! - not one\n//! - **SH-1** Rows have a\n//!   known [`Tag`].\n//! - **SH-2** More.\n\
                       //!\n//!   after\n//! - **bold** not one\n//!   either\nmod x;\n//! - **SH-3** too late\n";
         assert_eq!(invariants(source), ["**SH-1** Rows have a known `Tag`.", "**SH-2** More."]);

@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn golden_file() {
+    fn backup_file_format_is_stable() {
         let file = seal(PART, b"body");
         let sealed = b"EGGSBKUP\x01\0\0\0body";
         let hashed = [&b"run-000000000007-0000000000000abc-000002\0"[..], sealed].concat();

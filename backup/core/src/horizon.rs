@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn garbage_on_disks_waits_for_the_oldest_working_place() {
+    fn garbage_collection_on_disks_waits_for_the_oldest_working_backup_destination() {
         let cases = [
             ("the cut", vec![promise(50, 60)], false, 50),
             ("the last entry", vec![promise(50, 40)], false, 40),
@@ -132,7 +132,7 @@ mod tests {
 
     /// Checks BK-2 while the cuts advance and a bucket becomes a place.
     #[test]
-    fn stale_report_never_releases_more_garbage_than_current_promises() {
+    fn stale_backup_report_never_lets_more_garbage_be_collected_than_a_fresh_one() {
         let promises =
             |cut, bucket| BackupPromises { disks: vec![promise(cut, cut)], bucket, are_disks_full: false };
         let history = [promises(30, None), promises(50, None), promises(70, Some(promise(60, 60)))];
@@ -154,13 +154,13 @@ mod tests {
     }
 
     #[test]
-    fn only_disk_horizon_advances_without_a_report() {
+    fn without_a_backup_report_garbage_collection_advances_on_disks_but_not_in_buckets() {
         let horizon = published(None, SHARD, Time(900).saturating_add(OVERDUE_AFTER));
         assert_eq!((horizon.disks, horizon.buckets), (900, 0));
     }
 
     #[test]
-    fn only_garbage_in_buckets_waits_for_more_than_an_hour() {
+    fn overdue_backup_delays_garbage_collection_beyond_an_hour_only_in_buckets() {
         let promises = BackupPromises {
             disks: vec![promise(50, 60)],
             bucket: Some(promise(20, 60)),

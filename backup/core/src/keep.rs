@@ -68,13 +68,13 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_keeps_two_cuts() {
+    fn disk_keeps_the_two_newest_backups() {
         assert_eq!(left(CutRetention::Newest, 1..100, 200), [98, 99]);
         assert_eq!(left(CutRetention::Newest, 1..100, 100_000), [99], "the older one goes after a day");
     }
 
     #[test]
-    fn bucket_keeps_hourly_cuts_for_a_day_and_then_daily_cuts() {
+    fn bucket_keeps_hourly_backups_for_a_day_and_then_daily_backups() {
         let end = 30 * 24 * 60;
         let left = left(CutRetention::For(7 * DAY), (0..=end).step_by(10), end);
         assert!((30..=34).contains(&left.len()), "{left:?}");
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn cut_before_long_idle_period_is_kept_for_the_full_retention() {
+    fn backup_before_long_idle_period_is_kept_for_the_full_retention() {
         let day = 24 * 60;
         let minutes = [5, 20 * day, 20 * day + 10, 20 * day + 20];
         assert_eq!(left(CutRetention::For(7 * DAY), minutes, 26 * day)[0], 5);

@@ -157,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_compete_until_one_is_discarded() {
+    fn diverged_backup_histories_conflict_until_one_is_discarded() {
         let manifest =
             |(cluster, cut, superseded_until, rival_cut): (u8, u64, u64, u64)| pb::BackupManifest {
                 cluster_id: vec![cluster].into(),
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn slightly_later_backup_is_known_and_kept_only_without_later_entries() {
+    fn backup_just_after_a_review_counts_as_reviewed_only_if_it_has_no_newer_changes() {
         const SECOND: u64 = 1_000_000_000;
         let review = BackupReview { known_until: Time(10 * SECOND), kept_until: Some(Time(10 * SECOND)) };
         let knows = |cut: u64, last_entry: u64| {

@@ -308,7 +308,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn discovered_address_must_match_the_greeting() {
+    fn address_announced_by_a_peer_takes_precedence_over_a_discovered_one() {
         let shared = SharedStoreState::new(
             "test",
             StoreId(1),

@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn denied_object_is_truncated_but_keeps_control_characters() {
+    fn object_name_in_denial_log_is_truncated_but_keeps_control_characters() {
         assert_eq!(truncate_object("a\nb in directory"), "a\nb in directory");
         assert_eq!(truncate_object(&"é".repeat(1000)), "é".repeat(REFUSED_CHARACTERS_MAX));
         // Each newline takes two characters in the log, because it is escaped.
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_do_not_flood_the_log() {
+    fn denied_requests_do_not_flood_the_log() {
         let mut refused = BTreeMap::new();
         let now = Instant::now();
         assert!(is_due(&mut refused, "ann", now) && is_due(&mut refused, "bob", now));

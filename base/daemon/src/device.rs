@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_union_connects_the_drives_of_its_branches() {
+    fn disks_on_union_mounts_that_share_a_drive_count_as_one_device() {
         let shares = shares(&["c", "b c", "a b", "a", "d"].map(|names| tenant(names, names, names)));
         assert!(shares[..4].iter().all(|share| share.device == shares[0].device));
         assert_ne!(shares[4].device, shares[0].device);

@@ -533,7 +533,7 @@ mod tests {
     }
 
     #[test]
-    fn new_directory_is_created_claimed_and_reopened() {
+    fn new_directory_is_created_bound_to_a_cluster_and_reopened() {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("a/b");
         let mut directory = DataDirectory::open(&path, "shard").unwrap();
@@ -656,7 +656,7 @@ mod tests {
     }
 
     #[test]
-    fn put_aside_moves_all_store_files_and_assigns_new_id() {
+    fn setting_a_store_aside_moves_all_its_files_and_assigns_a_new_id() {
         let root = tempfile::tempdir().unwrap();
         let path = root.path();
         let mut directory = DataDirectory::open(path, "shard").unwrap();
@@ -680,7 +680,7 @@ mod tests {
     /// DA-6: wherever the move is interrupted, the next open moves all files of the old store aside and
     /// assigns a new id. The directory never keeps the old id with only some of the files.
     #[test]
-    fn interrupted_put_aside_is_finished_on_open() {
+    fn interrupted_move_of_old_store_files_is_finished_on_open() {
         for moved in 0..=FOLDERS.len() {
             let root = tempfile::tempdir().unwrap();
             let path = root.path();

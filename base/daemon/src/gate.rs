@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn passes_expire_and_advance_the_epoch() {
+    fn access_tokens_expire_and_newer_ones_advance_the_epoch() {
         let gate = Gate::new(&SECRET, None, None);
         gate.learn(&access(true, 5, &[1]));
         assert!(gate.open(&pass(1, 5)).is_none() && gate.open("ann").is_none());

@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn loopback_address_is_rejected_with_remote_shuckle() {
+    async fn loopback_address_is_rejected_with_remote_registry() {
         for own in ["127.0.0.1:5003", "127.0.1.1:5003", "[::1]:5003"] {
             let said = checked(own, own, &["127.0.0.1:5000", OTHER]).await.unwrap_err();
             assert!(said.contains(&format!("reach {own}")) && said.contains(OTHER), "{said}");

@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn downtime_expires_deadlines_only_after_clock_settles() {
+    fn downtime_expires_deadlines_only_after_the_clock_is_confirmed() {
         let mut clock = restarted(3 * DAY);
         let now = clock.now();
         assert_eq!((now, clock.deadline_date(now)), (instant(3 * DAY), Some(date(0))));
@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn confirmation_resumes_stalled_instants_without_expiring_deadlines() {
+    fn confirming_the_date_resumes_stalled_timestamps_without_expiring_deadlines() {
         let mut clock = restarted(0);
         assert!(clock.observe(instant(60)) && !clock.observe(instant(61)));
         clock.raise(instant(400 * DAY));

@@ -480,7 +480,7 @@ mod tests {
     }
 
     #[test]
-    fn pass_is_sent_only_to_a_closed_cluster() {
+    fn access_token_is_sent_only_to_a_closed_cluster() {
         let trust = Trust::of_secret(&SECRET);
         assert_eq!(trust.pass(), None);
         trust.close();
@@ -501,7 +501,7 @@ mod tests {
     }
 
     #[test]
-    fn no_clock_makes_a_certificate_invalid() {
+    fn certificate_is_accepted_regardless_of_the_clock() {
         let (chain, _) = signed(&SECRET, None, "10.0.0.1:5000").unwrap();
         let algorithms = provider().signature_verification_algorithms;
         let verifier = AuthorityVerifier { authority: Authority::of(&SECRET).key_hash(), algorithms };

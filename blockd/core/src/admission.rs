@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn reserved_certificate_accepts_any_short_block() {
+    fn certificate_for_a_reserved_block_accepts_any_contents_up_to_a_size_limit() {
         let key = [9; 32];
         let service = BlockServiceId(7);
         let certificate = mac::reserved_certificate(&key, service, BlockId(5)).to_vec();
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn blocks_cannot_use_the_reserve() {
+    fn blocks_cannot_use_the_reserved_free_space() {
         let space = |free_bytes| Space { capacity_bytes: 64 << 20, free_bytes };
         assert_eq!(reserve(1 << 20), 1 << 20);
         assert_eq!(reserve(64 << 20), 16 << 20);
@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn pieces_have_limits() {
+    fn empty_oversized_or_excess_data_chunks_are_rejected() {
         let mut receiving = Receiving::new(3, crc32fast::hash(b"abc"));
         assert_eq!(receiving.push(b""), Err(BlockError::Malformed));
         assert_eq!(receiving.push(&vec![0; DATA_MESSAGE_BYTES + 1]), Err(BlockError::Malformed));

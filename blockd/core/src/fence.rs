@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_passes_only_to_a_later_cluster_that_lists_it() {
+    fn disk_is_taken_over_only_by_a_later_restored_cluster_that_lists_it() {
         let owner = |id, restores| DiskOwner { cluster: ClusterId([id; 16]), restores };
         for (of_disk, ours, is_listed, verdict) in [
             (owner(1, 0), owner(1, 0), false, FenceDecision::Use),

@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn the_deadest_sealed_segment_is_compacted() {
+    fn sealed_segment_with_most_dead_space_is_compacted() {
         let mut index = Index::default();
         for segment in 1..=4 {
             index.put(BlockId(u64::from(segment)), place(segment, 0, 1 << 20));
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn doubtful_holes_are_compacted_when_they_are_half_of_a_segment() {
+    fn segment_that_is_half_holes_is_compacted_if_file_system_frees_only_whole_extents() {
         for (freeing, hole_mib, victim) in [
             (HoleGranularity::Pages, 9, None),
             (HoleGranularity::Extents, 7, None),

@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn an_older_image_does_not_own_the_bucket() {
+    fn cluster_started_from_an_older_disk_image_does_not_own_the_bucket() {
         let with = |owner: Option<&str>, reigns: &[(u64, u64)]| {
             let reigns = reigns
                 .iter()
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn the_owner_follows_replaced_hosts_and_excludes_copies() {
+    fn bucket_ownership_survives_host_replacement_and_excludes_cluster_copies() {
         let mut owner = claim(None, &[1]);
         assert_eq!(owner, "EggsFS owner 1\nregistry 0000000000000001\n");
         for host in 1..500 {
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn cluster_without_fingerprints_may_modify_only_unowned_bucket() {
+    fn cluster_without_registry_ids_may_modify_only_an_unowned_bucket() {
         assert_eq!(decide(None, &BTreeSet::new()), Ownership::Ours);
         assert_eq!(decide(Some(&claim(None, &[1])), &BTreeSet::new()), Ownership::Foreign);
     }

@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_cut_or_swapped_object_is_corrupt() {
+    fn modified_truncated_or_swapped_object_is_detected_as_corrupt() {
         let contents = contents(2 * CHUNK + 5);
         let object = encode(&coding(1), &contents, CHUNK);
         assert!(object != encode(&coding(1), &contents, CHUNK), "nonces are random");

@@ -175,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn path_recalls_its_former_disk_unless_served_elsewhere() {
+    fn empty_path_is_matched_to_its_former_disk_unless_that_is_served_elsewhere() {
         let asker = QueryingProcess { address: "a:5003".to_owned(), since: 100 };
         let place = DiskSite { path: Path::new("/disks/0"), failure_domain: "rack", replaced: &[] };
         let info = |id, path: &str, address: &str, flags| pb::BlockServiceInfo {

@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn neighbours_are_read_together() {
+    fn nearby_blocks_are_read_together() {
         let place = |(segment, kib): (u32, u32)| Location { segment, offset: kib << 10, size: 100, crc: 0 };
         let starts = |places| {
             runs(places).into_iter().map(|(segment, run)| (segment, run.start >> 10)).collect::<Vec<_>>()

@@ -107,7 +107,7 @@ async fn long_listing_is_paginated() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn backup_requests_require_daemon_pass_and_valid_names() {
+async fn backup_requests_require_a_daemon_access_token_and_valid_names() {
     let folder = tempfile::tempdir().unwrap();
     let daemon = Daemon::start(vec![disk(folder.path())]).await;
     let bytes = contents(1, 100);

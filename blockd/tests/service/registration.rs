@@ -440,7 +440,7 @@ async fn the_daemon_formats_serves_survives_kill_and_stops() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn formatted_disks_are_served_while_shuckle_is_offline() {
+async fn formatted_disks_are_served_while_registry_is_offline() {
     let folder = tempfile::tempdir().unwrap();
     Secret::create(&folder.path().join("secret")).unwrap();
     open(vec![disk(folder.path().join("0"))]).stop().await;

@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn pieces_grow_with_the_sequence_and_stay_aligned() {
+    fn read_ahead_requests_grow_with_the_window_and_stay_aligned() {
         for (start, ahead, expected) in
             [(0, 0, 1), (8, 7, 1), (8, 12, 2), (8, 32, 8), (12, 32, 4), (0, 999, 8)]
         {
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn sequences_share_the_window_and_widen_only_when_waiting() {
+    fn sequential_readers_share_the_read_ahead_window_and_widen_it_only_when_waiting() {
         let mut sequences = Sequences::default();
         let read = |sequences: &mut Sequences, at: u64, most| {
             sequences

@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn a_scan_admits_an_eighth_of_blocks_with_regular_ids() {
+    fn scan_caches_an_eighth_of_blocks_even_with_evenly_spaced_ids() {
         for stride in [1, 6, 256, 6 << 8] {
             let admitted = (0..8000).filter(|n| gets_in_during_scan(BlockId(n * stride))).count();
             assert!((800..1200).contains(&admitted), "{admitted} with stride {stride}");

@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pieces_join_to_the_whole() {
+    fn crcs_of_parts_combine_to_the_crc_of_the_whole() {
         let bytes: Vec<u8> = (0..1000u32).map(|n| (n * 7) as u8).collect();
         for cut in [0, 1, 499, 1000] {
             assert_eq!(Crc::of(&bytes[..cut]).then(Crc::of(&bytes[cut..])), Crc::of(&bytes));

@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn only_unmatched_edges_remain_among_a_million() {
+    fn mismatched_directory_entries_are_found_among_a_million_matching_ones() {
         let mut edges = Edges::new(Share::ALL);
         for n in 1..1_000_000 {
             edges.owned(parent(n), directory(n));
@@ -203,7 +203,7 @@ mod tests {
 
     #[test]
     #[ignore = "in the full suite"]
-    fn too_many_differences_are_found_share_by_share() {
+    fn too_many_mismatches_for_one_table_are_found_partition_by_partition() {
         const COUNT: u64 = 400_000;
         let differences = |share| {
             let mut edges = Edges::new(share);

@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn end_abandons_files_and_rejects_new_ones() {
+    fn shutdown_abandons_unfinished_files_and_rejects_new_ones() {
         let mut keeper = Keeper::default();
         keeper.begin(file(1, 5), 6, MINUTE);
         keeper.begin(file(1, 6), 7, MINUTE);

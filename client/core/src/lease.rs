@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn trust_is_measured_from_last_acknowledged_request() {
+    fn lease_validity_is_measured_from_last_acknowledged_request() {
         let second = Duration::from_secs;
         let mut tenure = Tenure::new(second(30), second(100), Time(5));
         assert_eq!((tenure.renew_at(), tenure.at_risk_from()), (second(110), second(118)));

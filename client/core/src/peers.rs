@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn homes_are_weighted_by_size_and_stable_when_a_cache_leaves() {
+    fn peer_caches_get_data_by_capacity_and_keep_it_when_another_cache_leaves() {
         let cache = |(n, gib): (usize, u64)| pb::PeerCache {
             address: format!("h{n}:1"),
             capacity_bytes: gib << 30,
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_home_that_sends_is_not_late() {
+    fn peer_cache_that_is_still_sending_is_not_considered_late() {
         let mut sources = Sources::default();
         sources.heard("a:1", LATE_MIN);
         assert_eq!(sources.sends_for("a:1", LATE_MIN), Some(LATE_MIN));

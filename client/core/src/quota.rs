@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_count_started_after_the_request_can_reject() {
+    fn write_is_rejected_only_by_a_usage_count_started_after_it() {
         let mut budgets = Budgets::default();
         assert_eq!(budgets.take(&[INNER], bytes(60), ms(1)), Count(INNER));
         count(&mut budgets, INNER, ms(1), 100, bytes(40));
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn amount_stored_during_a_count_is_kept_but_uncertain() {
+    fn amount_written_during_a_usage_count_is_charged_but_marked_uncertain() {
         let mut budgets = Budgets::default();
         count(&mut budgets, INNER, ms(0), 100, bytes(0));
         assert_eq!(budgets.take(&[INNER], bytes(50), ms(0)), Taken);

@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn spans_with_same_block_counts_share_a_kind() {
+    fn spans_with_same_shard_and_block_counts_share_a_reservation_pool() {
         assert_eq!(kind(1, 5000), kind(1, 60_000));
         assert_ne!(kind(1, 5000), kind(1, 100_000));
         assert_ne!(kind(1, 5000), kind(2, 5000));

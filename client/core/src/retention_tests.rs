@@ -200,7 +200,7 @@ fn cycle_of_former_parents_terminates() {
 }
 
 #[test]
-fn snapshots_keep_directories_below_them_at_their_instant() {
+fn snapshot_protects_directories_that_were_below_it_when_it_was_taken() {
     let was_in = vec![FormerParent { directory: inode(3).0, until: 50 }];
     let places = known(vec![
         place(InodeId::ROOT, InodeId::ROOT, None),

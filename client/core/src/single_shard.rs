@@ -54,7 +54,7 @@ mod tests {
     }
 
     #[test]
-    fn coordinator_is_used_only_after_a_logged_rejection() {
+    fn operation_falls_back_to_coordinator_only_after_the_shard_definitely_rejected_it() {
         for error in [ShardError::Locked, ShardError::UnsupportedVersion] {
             assert_eq!(next(&refused(error, 5), TOO_LONG), Next::Coordinator);
         }

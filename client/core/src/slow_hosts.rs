@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_suspect_host_or_a_long_delay_justifies_narrowing() {
+    fn only_a_suspect_host_or_a_long_delay_justifies_a_narrower_stripe() {
         assert!(HostStatus::Suspect.is_worth_narrowing(Duration::from_secs(1)));
         assert!(!HostStatus::Healthy.is_worth_narrowing(Duration::from_secs(1)));
         assert!(HostStatus::Healthy.is_worth_narrowing(Duration::from_secs(2)));

@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn the_names_above_a_snapshot_are_kept_as_of_its_instant() {
+    fn ancestor_path_of_a_snapshot_is_kept_as_it_was_when_the_snapshot_was_taken() {
         let [before, then] =
             [(3, 50), (4, 51)].map(|(n, until)| FormerParent { directory: inode(n).0, until });
         let ways = ways(&[before, then]);
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn forgotten_path_may_lead_through_any_directory() {
+    fn snapshot_with_unknown_ancestor_path_keeps_all_directory_names_of_its_time() {
         let ways = ways(&[FormerParent { directory: 0, until: 60 }]);
         assert!(ways.pin(&name(inode(5), 10, 90)).is_some());
         assert!(ways.pin(&name(inode(5), 51, 90)).is_none());

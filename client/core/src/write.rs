@@ -579,7 +579,7 @@ mod tests {
         /// CL-4, CL-5: the write ends in `Ready` with the proofs of the latest placements, or in `Failed`
         /// after the maximum number of rounds.
         #[test]
-        fn random_failures(count in 1..14u32, failing in 0..90u64, seed in any::<u64>()) {
+        fn write_with_random_failures_succeeds_or_gives_up_after_bounded_retries(count in 1..14u32, failing in 0..90u64, seed in any::<u64>()) {
             let mut state = seed | 1;
             let mut random = || { state ^= state << 13; state ^= state >> 7; state ^= state << 17; state };
             let first: Vec<_> = (0..count).map(|n| placed(n, u64::from(n) + 1)).collect();

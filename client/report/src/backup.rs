@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn backup_is_done_when_every_place_has_it() {
+    fn backup_is_done_when_every_destination_has_it() {
         let after = |change: fn(&mut pb::ClusterMapReply)| {
             let mut map = map();
             change(&mut map);

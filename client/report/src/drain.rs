@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn left_on_host_counts_replicas_leaders_and_stuck_replicas() {
+    fn drain_progress_counts_remaining_replicas_leaders_and_stuck_replicas() {
         let mut map = map();
         map.stores.iter_mut().filter(|store| store.host == "b").for_each(|store| store.draining = true);
         assert_eq!(what_is_left(&map, "b"), (258, 258));

@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn denials_cause_few_requests() {
+    fn denials_trigger_only_rate_limited_access_token_renewals() {
         let mut asked = PassHistory::default();
         let start = Instant::now();
         let mut count = |now| (0..100).filter(|_| asked.may_ask_after_denial(now)).count();

@@ -441,7 +441,7 @@ mod tests {
     use eggs_proto::{InodeType, ShardId};
 
     #[test]
-    fn removal_trace_stops_at_one_minute_gap() {
+    fn search_for_start_of_recursive_delete_stops_at_a_one_minute_gap() {
         let second = 1_000_000_000;
         let [file, directory] =
             [InodeType::File, InodeType::Directory].map(|kind| InodeId::new(kind, ShardId(1), 7));

@@ -379,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn origin_and_fate_are_derived_from_adjacent_versions() {
+    fn how_a_version_was_created_and_removed_is_derived_from_adjacent_versions() {
         let older = |listed: &DetailedEntry| Some((listed.entry.target, listed.entry.died_at));
         let newer = |listed: &DetailedEntry| Some((listed.entry.target, listed.entry.created_at));
         // Created, replaced, deleted, undeleted.
@@ -433,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn every_death_is_read_once_in_few_pages() {
+    fn every_deleted_entry_is_read_once_in_few_pages() {
         const YEAR: u64 = 365 * 24 * 3600 * 1_000_000_000;
         let now = 50 * YEAR;
         assert_eq!(read_back(&[], now), 1);

@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn paths_cached_until_snapshots_change_and_errors_per_reading() {
+    async fn ancestor_paths_are_cached_until_snapshots_change_and_errors_until_the_next_refresh() {
         let has_ways = async |keepers: &Keepers, answers: bool| {
             let answer = answers.then(Ways::default).ok_or(ClientError::protocol("no answer"));
             keepers.once(&keepers.snapshots.ways, async { answer }).await.is_ok()

@@ -407,7 +407,7 @@ async fn write(client: &Client) -> eggs_client::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn hints_are_followed_and_remembered() {
+async fn leader_hints_are_followed_and_remembered() {
     let cluster = Cluster::start();
     cluster.manners([cluster.names(2), cluster.names(2), HostBehavior::Leads]);
     let client = cluster.client().await;
@@ -553,7 +553,7 @@ async fn history_is_read_from_any_replica() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn client_uses_any_shuckle_or_else_the_cached_map() {
+async fn client_uses_any_registry_replica_or_else_the_cached_map() {
     let mut cluster = Cluster::start();
     cluster.manners([HostBehavior::Leads, cluster.names(0), cluster.names(0)]);
     *cluster.world.shuckle_leader.lock().unwrap() = Some(cluster.addresses[2].clone());
@@ -627,7 +627,7 @@ async fn client_reauthenticates_transparently() {
 
 /// The client does not continue without a valid pass.
 #[tokio::test(flavor = "multi_thread")]
-async fn failed_pass_renewal_is_reported() {
+async fn failed_access_token_renewal_is_reported() {
     let cluster = Cluster::start();
     cluster.manners([HostBehavior::Leads, cluster.names(0), cluster.names(0)]);
     let ann = cluster.client().await.add_user("ann", UserRole::Reader).await.unwrap();

@@ -230,7 +230,7 @@ async fn directory_cannot_replace_a_file() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn batches_listings_attributes_and_policies() {
+async fn batch_operations_listings_attributes_and_policies_work() {
     let world = World::start().await;
     let client = &world.client;
     client.mkdir("/d", None).await.unwrap();
@@ -295,7 +295,7 @@ async fn batches_listings_attributes_and_policies() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn contents_of_all_sizes() {
+async fn files_of_all_sizes_are_written_and_read_back() {
     let world = World::start().await;
     let client = &world.client;
     let folder = world.directory.path().join("local");
@@ -371,7 +371,7 @@ async fn contents_of_all_sizes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn lost_and_corrupt_blocks() {
+async fn reads_survive_lost_and_corrupt_blocks_until_parity_is_exhausted() {
     let world = World::start().await;
     let client = &world.client;
     let plain = bytes(10_000_000, 9);

@@ -139,7 +139,7 @@ async fn view_returns_historical_attributes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn versions_report_their_origin_and_fate() {
+async fn versions_report_how_they_were_created_and_removed() {
     let world = World::start().await;
     let client = &world.client;
     let directory = client.mkdir("/d", None).await.unwrap();
@@ -333,7 +333,7 @@ async fn new_files_keep_xattrs_and_pre_1970_mtimes() {
 
 /// The coordinator replies before its last step, so each round races with that step.
 #[tokio::test(flavor = "multi_thread")]
-async fn moved_name_is_in_dead_map_once_move_is_acknowledged() {
+async fn old_name_is_listed_in_history_once_move_is_acknowledged() {
     let world = World::start().await;
     let client = &world.client;
     client.mkdir_all("/d").await.unwrap();

@@ -237,7 +237,7 @@ async fn cost_of_successive_versions_is_proportional_to_changes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn readers_and_writers_survive_lender_freed_by_restripe() {
+async fn readers_and_writers_survive_restripe_that_frees_their_shared_data() {
     let (world, [a, b]) = World::sharing().await;
     let first = Version::new(&a, "f", &[Part::New(bytes(600_000, 1))]).await;
     let second = first.change(&a, 100..200, Part::New(bytes(100, 2))).await;
@@ -305,7 +305,7 @@ async fn holes_are_not_stored_with_or_without_sharing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn file_with_more_changes_than_the_piece_limit() {
+async fn file_with_more_changes_than_the_shared_range_limit_reads_back_correctly() {
     let (world, [a, b]) = World::sharing().await;
     let first = Version::new(&a, "f", &[Part::New(bytes(600_000, 1))]).await;
     let change = |n: usize| [Part::Of(&first, n * 8..n * 8 + 7), Part::New("x".into())];

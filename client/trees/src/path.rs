@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn parents_and_names() {
+    fn paths_split_into_parent_and_name_and_join_again() {
         assert_eq!(path("/a/b").parent(), path("/a"));
         assert_eq!(path("/a").parent(), path("/"));
         assert_eq!(path("/").parent(), path("/"));

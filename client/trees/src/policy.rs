@@ -495,7 +495,7 @@ mod tests {
 
     /// This matches version 0.1.0, which had neither `daily` nor `weekly`.
     #[test]
-    fn snapshot_stands_for_keep_and_versions() {
+    fn snapshot_policy_is_shorthand_for_keep_and_versions() {
         let words = |text: &str| text.parse::<Kinds>().unwrap().words;
         assert_eq!(words("snapshot"), [Word::Keep, Word::Versions]);
         assert_eq!(words("all"), Word::ALL);

@@ -505,7 +505,7 @@ mod tests {
     }
 
     #[test]
-    fn past_rejects_future_times() {
+    fn future_time_is_rejected_where_a_past_time_is_required() {
         let past = |text: &str, now| Typed::parse(text).unwrap().past(now);
         assert_eq!(past("10min", NOW), Ok(Time(NOW.0 - 600_000_000_000)));
         let error = past("2999-01-01", NOW).unwrap_err();
@@ -535,7 +535,7 @@ mod tests {
     }
 
     #[test]
-    fn readable_omits_the_date_only_for_today() {
+    fn human_readable_time_omits_the_date_only_for_today() {
         let earlier = Time(NOW.0 - 4 * 3_600_000_000_000);
         assert_eq!(readable_at(earlier, NOW, &TimeZone::UTC), "18:13");
         assert_eq!(readable_at(earlier, NOW, &TimeZone::fixed(jiff::tz::offset(5))), "2023-11-14 23:13");

@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn weight_is_twice_the_size_within_bounds() {
+    fn memory_budget_of_a_file_is_twice_its_size_within_bounds() {
         assert_eq!(weight(0), FILE_MIB_MIN);
         assert_eq!(weight(10 << 20), 20);
         assert_eq!(weight(u64::MAX), FILE_MIB_MAX);

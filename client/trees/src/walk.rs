@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn refusal_marks_only_ancestors_as_broken() {
+    async fn unreadable_directory_marks_only_its_ancestors_as_incomplete() {
         let recorder =
             Arc::new(RecordingVisitor { refuse_enter: Some("rab"), ..RecordingVisitor::default() });
         let outcome = visit(recorder.clone(), "r".into()).await;

@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_driver_that_was_replaced_answers_nothing() {
+    fn replaced_coordinator_answers_no_callers() {
         let mut rig = Rig::new();
         rig.lock();
         assert_eq!((rig.wait(OWN, 1), rig.wait(MOVE, 2)), (Wait::Begun, Wait::Begun));

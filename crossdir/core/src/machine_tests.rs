@@ -57,7 +57,7 @@ fn retire(transactions: Vec<u64>) -> Command {
 
 /// Checks invariant BK-4.
 #[test]
-fn transactions_and_drivers_skip_numbers() {
+fn restore_skips_ahead_in_transaction_and_coordinator_numbers() {
     for (restores, skipped) in [(0, 1 << 40), (1, 1 << 42), (3, 3 << 42), (u32::MAX, 1 << 52)] {
         let mut table = MemoryTable::default();
         apply(&mut table, 1, Command::SkipNumbers(pb::SkipNumbers { restores }));

@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn golden_bytes() {
+    fn record_of_cluster_grown_to_several_hosts_has_stable_format() {
         let directory = tempfile::tempdir().unwrap();
         let data = directory.path();
         let listen = ([0, 0, 0, 0], 5000).into();

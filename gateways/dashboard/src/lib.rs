@@ -15,7 +15,7 @@
 //!   (`cross_site_requests_are_rejected`).
 //! - **DB-4** A browser never runs a stored file (`stored_files_are_never_served_as_web_pages`).
 //! - **DB-5** A share link shows only its file or its tree, only with its password if it has one, and only
-//!   while it is valid and its creator may read that file or tree (`a_link_shows_its_tree_and_nothing_else`,
+//!   while it is valid and its creator may read that file or tree (`share_link_exposes_only_its_own_tree`,
 //!   `link_reads_with_its_creators_rights_until_it_ends`).
 //!
 //! Items added to this crate after 0.3.0 are internal, unless `client/api.txt` lists them.

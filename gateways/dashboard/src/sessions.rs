@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn an_idle_session_outlives_its_pass_but_not_its_user() {
+    fn idle_session_outlives_its_access_token_but_ends_when_its_user_is_removed() {
         let sessions = Sessions::new();
         let secret = Secret::from_bytes([1; 32]);
         let now = Instant::now();

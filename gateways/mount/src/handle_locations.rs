@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_bucket_keeps_the_newest_and_a_damaged_one_is_used_again() {
+    fn full_bucket_keeps_the_newest_locations_and_damaged_bucket_is_reused() {
         let file = tempfile::tempfile().unwrap();
         let first = NodeId(0);
         file.write_all_at(&[0xff; 100], offset_of(first)).unwrap();

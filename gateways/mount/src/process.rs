@@ -415,7 +415,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_first_lost_files_are_named() {
+    fn message_about_lost_files_lists_only_the_first_five() {
         let files: Vec<String> = (0..7).map(|n| format!("/{n}")).collect();
         assert_eq!(named(&files[..2]), "/0, /1");
         assert_eq!(named(&files), "/0, /1, /2, /3, /4 and 2 more");

@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn short_work_is_not_counted() {
+    fn backlog_is_not_counted_when_collection_finishes_quickly() {
         let mut backlog = Backlog::default();
         assert!(!backlog.begin_count(second(0)));
         backlog.begin(second(0));

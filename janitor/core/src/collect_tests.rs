@@ -30,7 +30,7 @@ fn lived(created_at: Time, died_at: Time) -> Entry {
 }
 
 #[test]
-fn entry_is_removed_when_none_of_its_instants_is_kept() {
+fn deleted_entry_is_removed_once_it_is_outside_retention_and_grace_period() {
     let rule = rule(10, ALL_VERSIONS);
     assert_eq!(rule.judge(&lived(ago(90), ago(10)), 0, NOW), Verdict::Goes);
     assert_eq!(rule.judge(&lived(ago(90), ago(9)), 0, NOW), Verdict::Stays(Time(NOW.0 + HOUR)));

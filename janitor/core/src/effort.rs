@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn effort_grows_with_the_age_of_due_entries() {
+    fn collector_works_harder_the_longer_entries_are_overdue() {
         let mut lateness = Lateness::default();
         lateness.found(Some(second(0)), second(0));
         let at = |now| {
@@ -266,7 +266,7 @@ mod tests {
 
     /// GC-10
     #[test]
-    fn effort_needed_for_a_steady_writer_is_retained() {
+    fn collector_keeps_its_pace_during_steady_writes_and_slows_down_afterwards() {
         for rate in [100, 1000, 4000, 10_000] {
             let (longest, afterwards) = hour_beside_writer(rate);
             assert!(longest <= 3 * INTERVAL.as_secs(), "{longest} s at {rate} entries a second");

@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn recent_deletion_is_watched_for_part_of_the_interval() {
+    fn wait_after_a_recent_deletion_is_a_fraction_of_the_export_interval() {
         for (interval, since_deletion, expected) in [(60, 5, 15), (60, 15, 2), (1, 0, 2), (86_400, 5, 60)] {
             let watched = watched_for(Duration::from_secs(interval), Duration::from_secs(since_deletion));
             assert_eq!(watched.as_secs(), expected, "{interval} s, {since_deletion} s");

@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn referred_findings_of_all_janitors_are_combined() {
+    fn garbage_findings_of_all_janitors_are_combined() {
         let referred = |backups_wanted, marked: &[u8], is_unsure| {
             let marked = marked.iter().copied().map(ShardId).collect();
             Referred { backups_wanted, marked, is_unsure }
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn each_request_forgets_exactly_what_it_returns() {
+    fn releases_of_shared_data_are_batched_by_shard_with_matching_cleanup_requests() {
         let listed = |n: usize| {
             let lender = InodeId::new(InodeType::File, ShardId(u8::from(n == 5)), n as u64).0;
             pb::GarbageLoan { file: 9, lender, borrower: 7 }

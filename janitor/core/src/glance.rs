@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn glance_examines_new_unfinished_and_newly_due_files() {
+    fn quick_scan_examines_new_unfinished_and_newly_due_files() {
         let tiers = pb::Tiers { cloud_ns: Some(minute(10).0), local_ns: Some(minute(50).0), spill: None };
         let glance = Glance::after_thorough(minute(100), 10_240, MINUTE).unwrap();
         let glance = glance.looked(minute(100), [InodeId(9)].into()).unwrap();
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn skimming_lists_changed_and_due_names_until_the_agenda_ends() {
+    fn quick_scan_lists_only_changed_and_due_names_until_its_schedule_runs_out() {
         let mut agenda = Agenda::default();
         for name in (0..100u8).rev() {
             agenda.note(minute(200 + u64::from(name)), &[name]);
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn no_glance_for_small_directory_or_many_unfinished_files() {
+    fn quick_scan_is_not_used_for_small_directories_or_many_unfinished_files() {
         assert!(Glance::after_thorough(minute(1), 2047, MINUTE).is_none());
         let glance = Glance::after_thorough(minute(1), 2048, MINUTE).unwrap();
         assert!(glance.looked(minute(1), (0..UNFINISHED_MAX as u64).map(InodeId).collect()).is_none());

@@ -173,7 +173,7 @@ fn a_move_from_outside_is_remembered_while_there_is_a_limit() {
 
 /// GC-17.
 #[test]
-fn handed_over_limit_applies_from_the_handover_time() {
+fn transferred_history_limit_applies_from_the_time_of_transfer() {
     let quotas = vec![Quota { history_bytes: Some(0), handed_at: 7, ..Quota::default() }];
     let retention = Some(Retention { quotas, ..Retention::default() });
     let mut places = places();

@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn every_offline_disk_has_a_repair_outlook() {
+    fn every_offline_disk_reports_when_repair_starts_or_why_it_waits() {
         use pb::RepairHold::{Manual, None as Begins, TooMany};
         let mut watch = Watch::default();
         let mut look = |flags: &[u32], limits: Limits, at: u64| -> Vec<(u64, u64, pb::RepairHold)> {

@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn a_job_ends_only_when_every_shard_is_in_a_part() {
+    fn collection_job_ends_only_when_janitors_have_covered_every_shard() {
         let mut own = FinishedJobParts::default();
         own.finish(7, Share::new(0, 3), ONE);
         assert_eq!(own.whole(7, [reported(7, 1, 3), reported(6, 2, 3)].iter()), None);

@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn shapes_that_cannot_be_improved_are_never_listed() {
+    fn spans_whose_placement_cannot_be_improved_are_never_listed() {
         let growing = |second| counts(&[(&[2, 2, 2], 1_000_000 + second), (&[], 5)]);
         assert_eq!(passes(|second| (growing(second), hosts(&[0, 0, 0])), false), []);
         let away = |second| (counts(&[(&[2, 2, 2], 9), (&[3, 3], 1 + second)]), hosts(&[0, 0, STALE]));
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn exposed_spans_are_listed_first_and_as_soon_as_a_host_is_back() {
+    fn spans_at_risk_from_one_host_failure_are_listed_first_once_a_host_is_back() {
         let both = counts(&[(&[2, 2, 2], 9), (&[3, 3], 1)]);
         let back = |second| (both.clone(), hosts(if second < 10 { &[0, 0, STALE] } else { &[0; 4] }));
         assert_eq!(passes(back, false)[..2], [(10, 3), (11, 2)]);
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn exposed_spans_that_no_janitor_moves_are_taken_from_all_shares() {
+    fn at_risk_spans_that_no_janitor_moves_are_taken_over_from_other_janitors() {
         let own = Share::new(1, 3);
         let after = |in_domains: &[u32], has_moved, left| {
             let [before, now] = [9, left].map(|spans| counts(&[(in_domains, spans)]).shapes.remove(0));
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn possibly_improvable_shape_is_listed_once() {
+    fn spans_whose_placement_might_be_improved_are_listed_once() {
         let closed = |second| (counts(&[(&[2, 2, 2], 1 + second)]), hosts(&[0, 0, 0, NO_WRITE]));
         assert_eq!(passes(closed, false), [(0, 2)]);
     }

@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn no_room_set_is_cleared_when_writable_disks_change() {
+    fn spans_that_found_no_space_are_retried_when_writable_disks_change() {
         let mut no_room = NoRoom::new(2);
         let disk = |flags| disk("a", flags);
         no_room.look(&numbered([disk(0), disk(NO_WRITE)]));

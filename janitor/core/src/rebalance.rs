@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn moves_never_crowd_a_span_further() {
+    fn moves_never_put_more_blocks_of_a_span_in_one_failure_domain() {
         let disks = numbered(["a", "a", "b", "b", "c"].map(|domain| disk(domain, 0)));
         let can = |holding: &[u64], from: u64, to: &[u64]| {
             let to: Vec<BlockServiceId> = to.iter().copied().map(BlockServiceId).collect();

@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_counts_once_and_only_without_redundancy() {
+    fn file_is_counted_as_at_risk_once_and_only_when_no_redundancy_is_left() {
         let disks = disks(&[0, LOST, LOST, 0, LOST]);
         let missing = ids([2, 3, 5]);
         let left =

@@ -104,7 +104,7 @@ mod tests {
     const SECOND: u64 = 1_000_000_000;
 
     #[test]
-    fn janitor_checks_overdue_files_of_other_shares_unless_behind() {
+    fn janitor_scrubs_overdue_files_of_other_janitors_unless_it_is_behind() {
         let period = Duration::from_secs(100);
         let share = Share::new(0, 2);
         let check = |round: &mut Round, own: bool, age: u64| {

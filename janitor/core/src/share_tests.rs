@@ -102,7 +102,7 @@ fn times_stuck(spans: usize, time: Duration) -> usize {
 }
 
 #[test]
-fn spans_that_always_fail_do_not_keep_rotating_the_shares() {
+fn spans_that_always_fail_do_not_keep_reassigning_work_between_janitors() {
     assert_eq!([1, HANDED_OVER_MAX].map(|spans| times_stuck(spans, HANDED_OVER_FOR)), [1, 1]);
     assert_eq!(times_stuck(1, 2 * HANDED_OVER_FOR), 2, "the others get another try");
     let time = 5 * (STUCK_AFTER + STUCK_FOR);
@@ -112,7 +112,7 @@ fn spans_that_always_fail_do_not_keep_rotating_the_shares() {
 proptest! {
     /// JA-10.
     #[test]
-    fn every_span_is_in_one_share(count in 1u32..300, shard: u8, counter: u32, blocks in 0u32..40, offset: u64) {
+    fn every_span_is_assigned_to_exactly_one_janitor(count in 1u32..300, shard: u8, counter: u32, blocks in 0u32..40, offset: u64) {
         let file = listed(shard, u64::from(counter), blocks);
         let owners: Vec<Share> = shares(count).filter(|share| share.has_span(&file, offset)).collect();
         prop_assert_eq!(owners.len(), 1);
@@ -121,7 +121,7 @@ proptest! {
 
     /// JA-10, JA-11.
     #[test]
-    fn a_disk_is_empty_only_without_files_of_any_share(
+    fn disk_counts_as_empty_only_if_no_janitor_has_files_left_on_it(
         count in 1u32..40,
         files in prop::collection::vec((any::<u8>(), 0u32..40, 0u8..3), 0..4),
     ) {

@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn spans_move_for_as_long_as_their_shape_is_movable() {
+    fn span_is_moved_exactly_when_its_placement_summary_says_it_can_be() {
         let mut span = span(&[1, 2]);
         span.blocks.as_mut().unwrap().cell_size = 10;
         for available_bytes in 40..70 {
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn tally_counts_crowded_and_exposed_spans() {
+    fn tally_counts_unevenly_spread_spans_and_those_one_failure_makes_unreadable() {
         let disks = disks(&[("a", 0), ("a", 0), ("b", 0), ("c", STALE)]);
         let mut tally = Tally::default();
         let without_parity = pb::Blocks { data: 2, parity: 0, ..span(&[1, 2]).blocks.unwrap() };
@@ -289,7 +289,7 @@ mod tests {
         /// JA-9: a shape agrees with the span itself on whether the span can move, and on which failures it
         /// survives.
         #[test]
-        fn shape_predicts_movability_and_fault_tolerance(
+        fn placement_summary_predicts_movability_and_fault_tolerance(
             domains in prop::collection::vec((0u8..5, prop::bool::weighted(0.1)), 12),
             on in prop::sample::subsequence((1u64..=12).collect::<Vec<_>>(), 1..9),
             parity in 0u32..8,

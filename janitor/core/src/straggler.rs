@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_janitor_with_few_bytes_and_slow_spans_is_far_behind() {
+    fn janitor_is_a_straggler_only_if_it_moves_few_bytes_and_its_spans_are_slow() {
         let standings = |seconds: u64, own_spans, own_bytes, others: &[u64]| Standings {
             at: Time(seconds * 1_000_000_000),
             own_spans,

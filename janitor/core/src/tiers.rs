@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_span_is_copied_and_later_leaves_the_disks() {
+    fn span_is_copied_to_the_cloud_and_later_dropped_from_disks() {
         let hours = |hours: u64| Some(hours * HOUR.as_nanos() as u64);
         let tiers = pb::Tiers { cloud_ns: hours(1), local_ns: hours(10), spill: None };
         let large = DROPPED_BYTES_MIN;
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn an_object_returns_only_from_the_last_bucket() {
+    fn cloud_data_returns_to_disks_only_when_the_last_bucket_is_drained() {
         use flags::{BUCKET, DECOMMISSIONED, STALE};
 
         use crate::disks::tests::{disks, span};

@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn climb_terminates_when_reports_form_a_cycle() {
+    fn propagation_to_ancestors_terminates_when_parents_form_a_cycle() {
         assert_eq!(run(1..=1, |inode| 3 - inode, 0), ["TellTotals", "TellTotals", "Told"]);
     }
 }

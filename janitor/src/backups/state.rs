@@ -289,7 +289,7 @@ mod tests {
 
     /// BK-2.
     #[test]
-    fn garbage_on_full_disks_stops_waiting_only_between_failed_rounds() {
+    fn garbage_on_full_disks_is_erased_without_a_backup_only_between_failed_backups() {
         let full =
             pb::BlockServiceInfo { id: DISK.0, capacity_bytes: 100, used_bytes: 100, ..Default::default() };
         let backup_settings = Some(pb::BackupSettings::default());

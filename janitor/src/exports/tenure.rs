@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_tenure_expires_during_a_suspend() {
+    async fn right_to_run_an_export_expires_while_the_host_is_suspended() {
         let clock = Cell::new(Duration::ZERO);
         let mut expired = pin!(expiry(TENURE, || clock.get()));
         assert_eq!(expired.as_mut().now_or_never(), None);

@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn reports_for_offline_disks_are_kept() {
+    fn bad_block_reports_for_offline_disks_are_kept() {
         let disk = |flags| Disk::of(&pb::BlockServiceInfo { flags, ..Default::default() });
         let disks: Disks =
             (1..).map(BlockServiceId).zip([0, STALE, STALE | DECOMMISSIONED].map(disk)).collect();

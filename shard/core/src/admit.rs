@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn read_log_requires_daemon_matching_shard_and_plausible_cut() {
+    fn reading_the_log_requires_a_daemon_the_right_shard_and_a_plausible_time() {
         let read = |groups: &[u32], cut| {
             let groups = groups.iter().map(|&group| pb::LogCursor { group, ..Default::default() }).collect();
             Op::ReadLog(pb::ReadLog { groups, cut, ..Default::default() })

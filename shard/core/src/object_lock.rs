@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn cached_answer_briefly_covers_earlier_dates_in_same_directory() {
+    fn cached_lock_approval_briefly_covers_earlier_dates_in_same_directory() {
         let question = |directory, until| pb::AllowLock { directory, until, search: 0 };
         let mut allowed = AllowedLocksCache::default();
         allowed.add(question(1, 100), Time(7));

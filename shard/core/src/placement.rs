@@ -452,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn only_list_restricts_candidates() {
+    fn allow_list_restricts_candidate_disks() {
         let cluster = cluster((1..=5).map(|id| info(id, &format!("d{id}"), 1 << 30)).collect());
         let only = PlacementRequest { only: &[2, 4], ..wanted(2, &[], &[]) };
         let mut two = choose(&cluster, &only, &mut entropy(1)).unwrap().services;

@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn walk_settles_all_shards_or_stops_at_first_unsettled_one() {
+    fn historical_path_walk_stops_at_first_shard_that_has_not_caught_up() {
         let root = InodeId::ROOT;
         let here = InodeId::ROOT.shard();
         let there = ShardId(here.0 ^ 1);

@@ -490,7 +490,7 @@ mod tests {
 
     /// Keys are a stored format, so their encoding must not change.
     #[test]
-    fn golden_keys() {
+    fn key_encoding_is_stable() {
         let shape = pb::Shape {
             storage_class: 3,
             data: 4,
@@ -604,7 +604,7 @@ mod tests {
     }
 
     #[test]
-    fn deaths_sort_by_name_then_time() {
+    fn keys_of_deleted_entries_sort_by_name_then_time() {
         let mut keys = vec![
             dead_key(DIR, b"a", Time(1)),
             dead_key(DIR, b"a", Time(u64::MAX)),

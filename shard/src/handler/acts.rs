@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn purges_in_one_directory_share_a_note_and_refused_ones_have_none() {
+    fn purges_in_one_directory_share_an_audit_note_and_refused_ones_have_none() {
         let purge = |(directory, name): (u64, &'static str)| pb::WriteOp {
             op: Some(Op::Purge(pb::Purge { directory, name: name.into(), ..Default::default() })),
         };

@@ -272,7 +272,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn restored_registry_resumes_at_the_epoch_of_the_newest_pass() {
+    fn restored_registry_resumes_at_the_epoch_of_the_newest_access_token() {
         let mut table = upgraded_cluster();
         let mut health = Health::new(Time(0), Duration::ZERO);
         health.saw_epoch(90);

@@ -216,7 +216,7 @@ mod tests {
 
     /// RG-36.
     #[test]
-    fn access_key_pass_has_grants_but_no_role() {
+    fn token_for_an_access_key_has_grants_but_no_role() {
         use UserRole::{Admin, Reader, Writer};
         let mut table = teams();
         assert_eq!((add(&mut table, IDS[0], "ann", false), add(&mut table, IDS[1], "ann", true)), (0, 0));
@@ -255,7 +255,7 @@ mod tests {
 
     /// Users keep secrets for years, so the derivation must never change.
     #[test]
-    fn golden_secret() {
+    fn access_key_secret_derivation_is_stable() {
         assert_eq!(access_key_secret(&SECRET, IDS[0]), "a143bf8c0fba271011e99b698890ed06afcaa311");
         assert_ne!(access_key_secret(&[2; 32], IDS[0]), access_key_secret(&SECRET, IDS[0]), "RG-27");
     }

@@ -159,7 +159,7 @@ mod tests {
 
     /// RG-41.
     #[test]
-    fn expired_user_gets_no_pass_until_the_expiry_is_extended() {
+    fn expired_user_gets_no_access_token_until_the_expiry_is_extended() {
         let mut table = lab();
         expire_at(&mut table, 5, "bob", 30);
         expire_at(&mut table, 5, "ann", 20);

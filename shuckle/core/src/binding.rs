@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn unbound_logins_and_invitations_are_refused() {
+    fn logins_and_invitations_not_tied_to_the_cluster_secret_are_refused() {
         let mut table = upgraded_cluster();
         assert_eq!(apply(&mut table, 3, Command::AddUser(eve(hash(SHOWN)))), authority());
         let invite = pb::Invite { number_hash: hash(SHOWN) };
@@ -127,7 +127,7 @@ mod tests {
 
     /// RG-6.
     #[test]
-    fn malformed_values_are_still_refused_after_binding() {
+    fn logins_and_invitations_of_invalid_length_are_refused() {
         let mut table = upgraded_cluster();
         for length in [0, 31, 33] {
             let hash = Bytes::from(vec![1_u8; length]);

@@ -308,7 +308,7 @@ pub(crate) mod tests {
 
     /// RG-35.
     #[test]
-    fn area_lives_as_long_as_its_grants_and_numbers_are_not_reused() {
+    fn access_area_lives_as_long_as_its_grants_and_its_number_is_not_reused() {
         use AreaState::{Clearing, Marked, Marking};
         let mut table = teams();
         grant(&mut table, "ann", 0, UserRole::Reader);
@@ -335,7 +335,7 @@ pub(crate) mod tests {
 
     /// AR-5.
     #[test]
-    fn every_marking_and_every_legacy_area_needs_its_own_check() {
+    fn each_newly_marked_or_legacy_access_area_needs_its_own_shared_data_check() {
         let mut table = teams();
         let check = |table: &mut MemoryTable, checked| {
             let op = pb::FinishArea { number: 1, done: AreaState::Marked.into(), checked, unchecked: None };
@@ -355,7 +355,7 @@ pub(crate) mod tests {
 
     /// RG-25.
     #[test]
-    fn passes_are_invalidated_when_a_right_is_revoked() {
+    fn access_tokens_are_invalidated_when_a_right_is_revoked() {
         let mut table = teams();
         for (role, ends) in [
             (UserRole::Writer, false),

@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn no_purge_is_allowed_before_its_entry_has_died() {
+    fn purge_spares_entries_deleted_after_the_time_of_the_check() {
         let entries = [5, 6].map(|died_at| pb::DeadEntry { died_at, ..Default::default() });
         let spared = without_locks(&entries, 5).spared;
         assert_eq!(spared, [pb::Spared { entry: Some(entries[1].clone()), ..Default::default() }]);

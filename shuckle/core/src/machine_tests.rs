@@ -83,7 +83,7 @@ fn members(group: u32, voters: &[u64], index: u64) -> pb::PutGroup {
 }
 
 #[test]
-fn golden_rows() {
+fn stored_registry_rows_keep_their_encoding() {
     let mut table = MemoryTable::default();
     apply(&mut table, 5, founded(0xcc, 3));
     apply(&mut table, 6, put(vec![pb::BlockServiceReport { key: vec![0x11; 32].into(), ..report(7) }]));
@@ -121,13 +121,13 @@ fn golden_rows() {
 }
 
 #[test]
-fn golden_entry_of_a_purge_by_grant() {
+fn audit_entry_of_a_purge_by_grant_keeps_its_encoding() {
     let entry = pb::AuditEntry { is_by_grant: true, purged: 2, ..Default::default() };
     assert_eq!(hex(&entry.encode_to_vec()), "801e01881e02");
 }
 
 #[test]
-fn golden_note_of_quotas() {
+fn flag_that_quotas_exist_keeps_its_encoding() {
     let command = pb::RegistryCommand { command: Some(Command::NoteQuotas(true)), ..Default::default() };
     assert_eq!(hex(&command.encode_to_vec()), "901c01");
     let meta = pb::RegistryMetaRow { has_quotas: true, ..Default::default() };
@@ -136,7 +136,7 @@ fn golden_note_of_quotas() {
 
 /// RG-21.
 #[test]
-fn the_level_never_falls() {
+fn feature_level_never_falls() {
     let mut table = MemoryTable::default();
     apply(&mut table, 1, founded(1, 3));
     for (asked, level) in [(2, 2), (1, 2), (3, 3)] {
@@ -204,7 +204,7 @@ fn drain_covers_all_stores_of_a_host_including_new_ones() {
 }
 
 #[test]
-fn groups_have_known_stores_of_their_kind() {
+fn replica_groups_accept_only_known_stores_of_the_matching_kind() {
     let mut table = with_stores();
     let before = table.clone();
     let good = founding(0, &[1, 2, 3]);

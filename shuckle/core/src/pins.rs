@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn snapshot_instant_must_be_within_three_quarters_of_the_grace() {
+    fn snapshot_time_must_be_within_three_quarters_of_the_grace_period() {
         let mut table = upgraded_cluster();
         assert!(matches!(put(&mut table, pin("old", NOW.0 - 46 * MINUTE)), Reply::Error(_)));
         assert!(matches!(put(&mut table, pin("later", NOW.0 + 2 * MINUTE)), Reply::Error(_)));
@@ -285,7 +285,7 @@ mod tests {
 
     /// GC-14.
     #[test]
-    fn snapshot_of_now_overtaken_by_a_purge_moves_to_the_fence() {
+    fn snapshot_that_races_with_a_purge_is_dated_after_the_purge() {
         let [early, death, fence] = [3, 2, 1].map(|ago| Time(NOW.0 - ago));
         assert_eq!(fence_purge(&cluster_at(LEVEL_0_4_0 - 1), death, fence).unwrap(), None);
         let mut table = cluster_at(LEVEL_0_4_0);
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn there_can_be_more_snapshots_than_instants() {
+    fn snapshots_that_share_a_timestamp_have_a_higher_count_limit() {
         let mut table = upgraded_cluster();
         let add = |table: &mut MemoryTable, numbers: std::ops::Range<usize>| {
             let mut tx = Tx::new(&*table, StateHash::default());
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn snapshots_require_the_cluster_level() {
+    fn snapshots_require_an_upgraded_cluster() {
         let mut table = MemoryTable::default();
         apply(&mut table, 1, founded(1, 1));
         let command = Command::PutPin(pb::PutPin { pin: Some(pin("a", NOW.0)), is_of_now: false });

@@ -40,7 +40,7 @@ fn repair(spans_done: u64, spans_total: u64, least_redundancy: u32) -> pb::Janit
 }
 
 #[test]
-fn live_janitors_that_are_not_stuck_get_shares() {
+fn work_is_divided_among_live_janitors_that_are_not_stuck() {
     let stuck = |host| pb::RegisterJanitor { stuck: true, ..janitor(host, vec![]) };
     let mut janitors = heard(["b", "c", "a"].map(|host| janitor(host, vec![])));
     assert_eq!(shares(&janitors, NOW), "a 1/3, b 0/3, c 2/3");
@@ -86,7 +86,7 @@ fn only_the_first_janitor_can_report_a_disk_as_empty() {
 }
 
 #[test]
-fn equally_urgent_disks_finish_together() {
+fn equally_urgent_disk_repairs_get_the_same_estimated_finish_time() {
     let disk = |about, least_redundancy, bytes_total, bytes_per_second| pb::JanitorTask {
         about,
         bytes_total,
@@ -141,7 +141,7 @@ fn an_error_in_spreading_is_shown_whichever_janitor_has_it() {
 }
 
 #[test]
-fn totals_are_as_current_as_those_of_the_slowest_share() {
+fn directory_totals_are_only_as_current_as_the_slowest_janitor() {
     let report = |host, index, count, current_to| pb::RegisterJanitor {
         upkeep: Some(pb::JanitorUpkeep::default()),
         totals: Some(pb::TotalsProgress { share: Some(pb::JanitorShare { index, count }), current_to }),
@@ -181,7 +181,7 @@ fn janitors_of_0_3_0_get_no_maintenance_share() {
 }
 
 #[test]
-fn erased_blocks_add_up() {
+fn erased_block_counts_are_summed_over_all_janitors() {
     let erases = |host| {
         let task = pb::JanitorTask { kind: JanitorTaskGarbage.into(), spans_done: 5, ..Default::default() };
         with_upkeep(host, vec![task])

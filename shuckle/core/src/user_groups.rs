@@ -253,7 +253,7 @@ pub(crate) mod tests {
 
     /// RG-40, RG-25.
     #[test]
-    fn members_inherit_group_grants_and_only_lost_rights_end_passes() {
+    fn members_inherit_group_grants_and_only_lost_rights_invalidate_access_tokens() {
         let mut table = lab();
         assert_eq!(group(&mut table, "lab + ann bob ann"), 0);
         assert_eq!(list(&table).unwrap().groups[0].members, ["ann", "bob"]);

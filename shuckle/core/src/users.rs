@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn login_yields_a_pass_only_with_its_secret() {
+    fn login_yields_an_access_token_only_with_its_secret() {
         let mut table = upgraded_cluster();
         assert_eq!(apply(&mut table, 3, add("ann", b"one")), authority());
         assert_eq!(apply(&mut table, 4, add("ann", b"one")), authority(), "its answer was lost");
@@ -330,7 +330,7 @@ mod tests {
 
     /// RG-25.
     #[test]
-    fn removing_a_user_invalidates_its_passes() {
+    fn removing_a_user_invalidates_its_access_tokens() {
         let mut table = upgraded_cluster();
         apply(&mut table, 3, add("ann", b"one"));
         let old = pass(&table, "ann", "one").unwrap();
@@ -352,7 +352,7 @@ mod tests {
 
     /// RG-25.
     #[test]
-    fn role_change_invalidates_passes_but_keeps_the_login() {
+    fn role_change_invalidates_access_tokens_but_keeps_the_login() {
         let mut table = upgraded_cluster();
         apply(&mut table, 3, add("ann", b"one"));
         let old = pass(&table, "ann", "one").unwrap();
@@ -411,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn all_passes_end_when_too_many_users_were_removed() {
+    fn all_access_tokens_are_invalidated_when_too_many_users_were_removed() {
         let mut table = upgraded_cluster();
         apply(&mut table, 3, add("ann", b"ann"));
         apply(&mut table, 3, add("bob", b"bob"));

@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn pass_includes_current_and_former_ancestors_of_its_areas() {
+    fn access_token_includes_current_and_former_ancestors_of_granted_directories() {
         let mut table = lab();
         assert!(pass(&table, "ann").ways.is_empty());
         grant(&mut table, "ann", 5, UserRole::Writer);

@@ -322,7 +322,7 @@ async fn invalid_settings_are_refused_in_one_line() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_closed_cluster_gives_passes_to_users_and_the_secret_to_invited_hosts() {
+async fn closed_cluster_gives_access_tokens_to_users_and_the_secret_to_invited_hosts() {
     let directory = tempfile::tempdir().unwrap();
     let listener = listener().await;
     let address = listener.local_addr().unwrap();

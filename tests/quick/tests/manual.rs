@@ -7,62 +7,62 @@ use eggs_tests::manual::{Reader, examples};
 use eggs_tests::{checkout, files_below, scratch};
 
 #[test]
-fn readme() {
+fn commands_in_the_readme_work() {
     Reader::default().follow("README.md");
 }
 
 #[test]
-fn tour() {
+fn commands_in_the_tour_work() {
     Reader::default().follow("docs/start/tour.md");
 }
 
 #[test]
-fn concepts() {
+fn commands_in_the_concepts_guide_work() {
     Reader::default().follow("docs/start/concepts.md");
 }
 
 #[test]
-fn install() {
+fn commands_in_the_install_guide_work() {
     Reader::default().follow("docs/start/install.md");
 }
 
 #[test]
-fn files() {
+fn commands_in_the_files_guide_work() {
     Reader::default().follow("docs/use/files.md");
 }
 
 #[test]
-fn history() {
+fn commands_in_the_history_guide_work() {
     Reader::default().follow("docs/use/history.md");
 }
 
 #[test]
-fn policies() {
+fn commands_in_the_policies_guide_work() {
     Reader::default().follow("docs/use/policies.md");
 }
 
 #[test]
-fn quotas() {
+fn commands_in_the_quotas_guide_work() {
     Reader::default().follow("docs/use/quotas.md");
 }
 
 #[test]
-fn locks() {
+fn commands_in_the_locks_guide_work() {
     Reader::default().follow("docs/use/locks.md");
 }
 
 #[test]
-fn dashboard() {
+fn commands_in_the_dashboard_guide_work() {
     Reader::default().follow("docs/use/dashboard.md");
 }
 
 #[test]
-fn libraries() {
+fn commands_in_the_libraries_guide_work() {
     Reader::default().follow("docs/use/libraries.md");
 }
 
 #[test]
-fn backup() {
+fn commands_in_the_backup_guide_work() {
     Reader::default().follow("docs/operate/backup.md");
 }
 

@@ -270,7 +270,7 @@ fn undelete_without_a_time_reports_directories_with_purged_entries() {
 /// Programs that delete a tree entry by entry do not record when the removal began. The entries they deleted
 /// first may have been purged.
 #[test]
-fn undelete_reports_purged_first_entry_of_an_unrecorded_removal() {
+fn undelete_reports_purged_entries_of_a_tree_that_was_deleted_one_by_one() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();

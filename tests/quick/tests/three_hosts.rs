@@ -3,7 +3,7 @@
 use eggs_tests::{TOO_LONG, Up, bytes, get, remove_folder, run, scratch, until};
 
 #[test]
-fn three_hosts_in_one_process() {
+fn three_hosts_in_one_process_survive_restarts_and_losing_one_hosts_metadata() {
     let folder = scratch();
     let data = folder.path().join("data");
     let contents = bytes(3_000_000, 7);

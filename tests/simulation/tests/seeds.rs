@@ -90,7 +90,7 @@ fn offsite_backups_include_file_contents() {
 }
 
 #[test]
-fn key_versions_are_retained_and_newest_is_visible() {
+fn object_versions_are_retained_and_the_newest_is_visible() {
     let options =
         Options { workload: WorkloadKind::Versions, operations: 400, shards: 3, ..Options::default() };
     let reports = run_seeds(&options, &SEEDS);
@@ -101,7 +101,7 @@ fn key_versions_are_retained_and_newest_is_visible() {
 }
 
 #[test]
-fn drives_are_lost_while_layouts_change() {
+fn losing_drives_while_layouts_change_passes_all_checks() {
     let options =
         Options { workload: WorkloadKind::Drives, operations: 400, shards: 3, ..Options::default() };
     let reports = run_seeds(&options, &[1, 2, 3, 4]);

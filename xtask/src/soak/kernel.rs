@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_script_passes_words_and_variables_unchanged() {
+    fn generated_shell_script_passes_arguments_and_variables_unchanged() {
         let mut command = Command::new("sh");
         command.args(["-c", r#"printf '%s|%s' "$0" "$WORD""#, "test(=a) & $b"]).env("WORD", "it's `x`");
         let output = Command::new("sh").args(["-c", &script(&command)]).output().unwrap();

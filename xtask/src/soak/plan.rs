@@ -40,7 +40,7 @@ const SIZES: &[(&str, &[Variable])] = &[
     ("^without_faults_every_client", &[("EGGS_TEST_ROUNDS", "3")]),
     ("^explore::every_pair", &[("EGGS_EXPLORE", "crashes")]),
     (
-        "^protocol::invariants_hold_(for_transaction_pairs|for_.*_with_a_concurrent_transaction|for_three|with_two)",
+        "^protocol::invariants_hold_(for_transaction_pairs|for_.*_with_a_concurrent_transaction|for_three|while_a_replaced)",
         &[("EGGS_TEST_STRIDE", "1"), ("EGGS_EXPLORE", "full")],
     ),
     ("^hosts::backups::(loaded|refusals)::|^hosts::crash::", &[("EGGS_TEST_ROUNDS", "20")]),
@@ -52,7 +52,7 @@ const SIZES: &[(&str, &[Variable])] = &[
     ("^root::mount::kills::", &[("EGGS_TEST_ROUNDS", "5")]),
     ("^root::partition::", &[("EGGS_TEST_SECONDS", "60")]),
     (
-        "s3::(beside_minio::|model::versions_|suites::s3tests)|handover_interrupted_at_any_point",
+        "s3::(beside_minio::|model::versions_|suites::s3tests)|publish_interrupted_at_any_point",
         &[("EGGS_TEST_REQUESTS", "2000"), ("EGGS_TEST_ROUNDS", "20"), ("EGGS_TEST_STRIDE", "1")],
     ),
     ("s3::crowd::responses_stay_correct", &[("EGGS_TEST_ROUNDS", "9")]),

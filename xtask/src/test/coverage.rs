@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn a_module_needs_a_regular_test_of_its_own() {
+    fn every_module_needs_a_test_that_runs_in_every_ci_run() {
         assert_eq!(problems_with(&["a::one"], &[]), [""; 0]);
         assert_eq!(problems_with(&["a::one", "a::two"], &[]), ["no test of p a runs in every CI run"]);
         assert_eq!(problems_with(&[], &["a::b::one"]), ["no test of p a::b runs in every CI run"]);
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn generated_and_unknown_tests_cannot_be_long() {
+    fn generated_and_unknown_tests_cannot_be_listed_as_long_running() {
         for (name, problem) in
             [("c::random_calls", "generated tests must run"), ("a::renamed", "does not exist")]
         {

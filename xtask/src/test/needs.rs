@@ -22,7 +22,7 @@ pub struct Need {
 }
 
 /// The tests that need Linux 6.16.
-pub const OF_NEW_KERNEL: &str = "^root::mount::following::a_mapping_is_stored_when";
+pub const OF_NEW_KERNEL: &str = "^root::mount::following::mmap_writes_are_stored_when";
 
 pub const OF_SUITE: &[Need] = &[
     Need {
@@ -33,7 +33,7 @@ pub const OF_SUITE: &[Need] = &[
             "^hosts::dashboard::access::login_link_works_only_once",
             "^hosts::disks::full_disk",
             "^foreign::cloud::rest::web_pages_and_other_local_users",
-            "^foreign::s3::(doors::|sdk::version_listings|sdk::objects_are_files)",
+            "^foreign::s3::(doors::|sdk::version_listings|sdk::objects_and_files)",
             "^store::tests::full::",
             "^thread::refused::(damaged_state_is_removed|full_disk|read_only_disk|state_is_rebuilt_to_free)",
         ],
@@ -50,7 +50,7 @@ pub const OF_SUITE: &[Need] = &[
             "^hosts::loans::fsx::",
             "^foreign::cloud::tiers::spans_move_to_the_bucket_and_back",
             "^foreign::cloud::others::.*s3fs",
-            "^foreign::s3::(clients::s3fs|doors::|sdk::version_listings|sdk::objects_are_files)",
+            "^foreign::s3::(clients::s3fs|doors::|sdk::version_listings|sdk::objects_and_files)",
         ],
     },
     Need {
@@ -75,7 +75,7 @@ pub const OF_SUITE: &[Need] = &[
     Need {
         description: "mergerfs",
         probe: "exec 3<>/dev/fuse; command -v mergerfs",
-        tests: &["^root::file_systems::a_mergerfs"],
+        tests: &["^root::file_systems::mergerfs"],
     },
     Need {
         description: "network namespaces, ip and tc",
@@ -86,7 +86,7 @@ pub const OF_SUITE: &[Need] = &[
             "^root::(containers|cuts|encrypted|partition|setup)::",
             "^root::access::(invited|local_ports)::",
             "^root::mount::locks::.*partitions",
-            "^hosts::starting::(units_with|single_machine|daemon_refuses_to_start_on_unreachable)",
+            "^hosts::starting::(systemd_units|single_machine|daemon_refuses_to_start_on_unreachable)",
         ],
     },
     Need {
@@ -117,7 +117,7 @@ pub const OF_SUITE: &[Need] = &[
         probe: "curl --version; openssl version",
         tests: &[
             "^hosts::dashboard::",
-            "^hosts::starting::units_with",
+            "^hosts::starting::systemd_units",
             "^root::(access::python|containers|monitoring|quotas)::",
             "^foreign::(cloud|manual|s3)::",
         ],
@@ -175,7 +175,7 @@ pub const OF_SUITE: &[Need] = &[
         tests: &[
             "^foreign::cloud::(attributes|backups|compat|copies|encrypted|export|holds|janitors|needs|others|peers|reach|sync|tiers|versions)::",
             "^foreign::s3::(beside_minio|doors)::",
-            "^foreign::manual::(cloud|from_minio)",
+            "^foreign::manual::.*_(cloud|minio)_",
         ],
     },
     Need {
@@ -186,7 +186,7 @@ pub const OF_SUITE: &[Need] = &[
     Need {
         description: "the AWS CLI 1.29 or 2.13",
         probe: r"aws --version | grep -E '^aws-cli/(1\.(29|[3-9][0-9])|2\.(1[3-9]|[2-9][0-9]))'",
-        tests: &["^foreign::manual::(s3|from_minio)", "^foreign::s3::clients::command_line_clients"],
+        tests: &["^foreign::manual::.*_(s3|minio)_", "^foreign::s3::clients::command_line_clients"],
     },
     Need {
         description: "MinIO's mc, and s3cmd",

@@ -61,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_end_of_a_test_is_a_result() {
+    fn only_events_for_finished_tests_count_as_results() {
         let event_name = "crate::lib$t".to_owned();
         let tests = [ListedTest { id: id("t"), package: "crate".to_owned(), event_name, is_ignored: false }];
         for (line, expected) in [

@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn prefix_ends() {
+    fn prefix_end_is_the_first_key_after_all_keys_with_the_prefix() {
         assert_eq!(prefix_end(b"ab"), b"ac");
         assert_eq!(prefix_end(&[1, 255]), [2]);
         assert!(prefix_end(&[255, 255]).is_empty());

@@ -157,7 +157,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_transaction_reads_as_the_table_will_after_it(
+        fn reads_in_a_transaction_see_its_uncommitted_writes(
             base in changes(), all in changes(), from in prop::collection::vec(0u8..4, 0..3),
             to in prop::collection::vec(0u8..4, 0..3), limit in 1usize..8,
         ) {

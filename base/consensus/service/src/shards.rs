@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn steps_use_unary_calls_if_host_has_no_stream() {
+    async fn transaction_steps_use_unary_calls_if_host_does_not_support_streaming() {
         let listener = server::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let host = ShardHost::new(channel::connect(&address, None).unwrap());

@@ -235,7 +235,7 @@ fn damaged_or_missing_records_are_detected_and_torn_writes_tolerated() {
 /// After a power loss the mark may be out of date. A damaged record is then detected from the records that
 /// were written after it.
 #[test]
-fn damage_is_distinguished_from_a_torn_write_without_the_mark() {
+fn damage_is_distinguished_from_a_torn_write_without_the_end_of_log_marker() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("log/0000000000000001.raftlog");
     let marks = directory.path().join("log.written");

@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn golden_mark() {
+    fn end_of_log_marker_format_is_stable() {
         for (may_have_gaps, magic) in [(false, b"EGGSLOG2\x02\x01"), (true, b"EGGSLOGW\x02\x01")] {
             let mark = LogMark { end: End { sequence: 0x0102, moved: (3, 4) }, may_have_gaps };
             let bytes = encode(&mark);

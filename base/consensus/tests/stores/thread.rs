@@ -150,7 +150,7 @@ async fn writes_are_deduplicated_across_restarts() {
 
 /// Tests `write_each_time`, which the coordinator uses.
 #[tokio::test]
-async fn write_each_time_retry_gets_busy_while_first_attempt_is_in_flight() {
+async fn retry_of_write_without_deduplication_gets_busy_while_first_attempt_is_in_flight() {
     let directory = tempfile::tempdir().unwrap();
     let (handle, runner) = start(directory.path()).await;
     let send = |prepared: Result<&'static str, &'static str>| {

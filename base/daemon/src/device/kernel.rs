@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn layers_are_followed_down_to_their_drives() {
+    fn stacked_block_devices_resolve_to_their_physical_drives() {
         let machine = MockMachine::new();
         machine.add("953:0", "dm-0", &["sda1", "sda2"]);
         machine.add("953:1", "dm-1", &["dm-0"]);

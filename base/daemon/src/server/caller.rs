@@ -449,7 +449,7 @@ mod tests {
 
     /// Checks invariant WI-13.
     #[test]
-    fn an_invalid_pass_never_makes_its_sender_the_local_user() {
+    fn invalid_access_token_never_makes_its_sender_the_local_user() {
         let secret = Secret::from_bytes([3; 32]);
         secret.gate().learn(&pb::Access { closed: true, epoch: 9, removed: vec![1] });
         let member = PortMembership { secret, cluster: Arc::default(), advertised: String::new() };
@@ -505,7 +505,7 @@ mod tests {
     }
 
     #[test]
-    fn only_names_that_other_sites_cannot_claim_are_accepted() {
+    fn host_headers_that_allow_dns_rebinding_are_rejected() {
         let is_asked_here = |host: &str| {
             let request = Request::builder().uri("/").header(HOST, host).body(()).unwrap();
             is_asked_here(&request, "eggs1:5000")

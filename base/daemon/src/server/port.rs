@@ -335,7 +335,7 @@ mod tests {
 
     /// Checks invariants WI-3 and WI-13.
     #[tokio::test]
-    async fn a_call_from_this_process_needs_a_pass_too() {
+    async fn in_process_call_needs_an_access_token_too() {
         let secret = Secret::from_bytes([3; 32]);
         let stop = CancellationToken::new();
         secret.trust().close();
@@ -446,7 +446,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn closed_cluster_requires_a_valid_pass_on_each_request() {
+    async fn closed_cluster_requires_a_valid_access_token_on_each_request() {
         let secret = Secret::from_bytes([3; 32]);
         let port = port(&secret);
         let (stream, _served) = remote_connection(&port).await;
@@ -487,7 +487,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_user_who_runs_the_daemon_needs_no_pass() {
+    async fn user_who_runs_the_daemon_needs_no_access_token() {
         let secret = Secret::from_bytes([3; 32]);
         let port = port(&secret);
         let (mut stream, _served) = connection(&port, true).await;
@@ -503,7 +503,7 @@ mod tests {
     /// The local user's browser sends the requests of other sites' pages over connections that belong to that
     /// user.
     #[tokio::test]
-    async fn pages_of_other_sites_are_refused() {
+    async fn cross_site_browser_requests_are_refused() {
         let secret = Secret::from_bytes([3; 32]);
         let port = port(&secret);
         secret.trust().close();

@@ -134,7 +134,7 @@ fn flags_win_over_environment_over_file_over_defaults() {
 }
 
 #[test]
-fn shuckle_is_a_list_however_it_is_given() {
+fn registry_addresses_parse_as_a_list_from_flags_environment_and_file() {
     let two = ["a:1", "b:2"];
     for (arguments, environment, file) in [
         (&["--shuckle", "a:1,b:2"][..], &[][..], ""),

@@ -149,7 +149,7 @@ async fn start_anywhere(stop: &CancellationToken) -> (Vec<String>, FakeRegistryS
 }
 
 #[tokio::test]
-async fn a_daemon_joins_a_shuckle_that_comes_up_later() {
+async fn daemon_joins_a_registry_that_starts_later() {
     let stop = CancellationToken::new();
     let reserved = eggs_testkit::reserve_port();
     let joining = {
@@ -277,7 +277,7 @@ async fn foreign_registry_is_never_mistaken_for_the_leader() {
 }
 
 #[tokio::test]
-async fn unreachable_error_names_the_shuckle_address() {
+async fn unreachable_error_names_the_registry_address() {
     let stop = CancellationToken::new();
     let (address, _) = start_anywhere(&stop).await;
     let registry = Registry::join(&address, None, None, &stop).await.unwrap();

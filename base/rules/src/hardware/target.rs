@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn third_host_enables_domain_tolerance_only_at_no_space_cost() {
+    fn third_host_enables_surviving_a_host_loss_only_if_no_capacity_is_lost() {
         let mut cluster =
             TestDriveCluster::new(&[(0, 400), (0, 400), (0, 400), (1, 400), (1, 400), (1, 400)]);
         cluster.add(2, 40);
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn drain_lowers_target_until_undone_or_drive_is_replaced() {
+    fn drain_lowers_target_parity_until_undone_or_drive_is_replaced() {
         let mut cluster = TestDriveCluster::new(&[(0, 400); 4]);
         cluster.set_flags(0, flags::DECOMMISSIONED | flags::WRITTEN_OFF | flags::LOST);
         assert_eq!(cluster.goal().0, 2, "a write-off lowers nothing");

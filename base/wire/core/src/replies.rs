@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_busy_shard_ends_a_step_and_a_foreign_one_does_not() {
+    fn transaction_step_tries_another_replica_after_wrong_cluster_but_not_after_busy() {
         let step = |error: ShardError| of_step(shard_reply::Result::Error(error.bare()));
         assert!(matches!(step(ShardError::NotLeader), Outcome::Elsewhere(None, _)));
         assert!(matches!(step(ShardError::WrongCluster), Outcome::Hopeless(Err(_), _)));

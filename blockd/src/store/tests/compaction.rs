@@ -93,7 +93,7 @@ fn an_open_segment_is_compacted_when_half_is_dead_or_the_disk_is_idle() {
 }
 
 #[test]
-fn an_arriving_block_does_not_seal_its_segment() {
+fn segment_is_not_sealed_while_a_block_is_being_written_to_it() {
     let (_folder, store) = disk();
     let bytes = contents(1, 2 << 20);
     let mut arriving = begin(&store, block(1), &bytes);

@@ -69,7 +69,7 @@ fn copy_replaces_original_marked_as_erased() {
 }
 
 #[test]
-fn only_blocks_that_are_really_lost_reset_the_counter() {
+fn change_counter_is_reset_only_if_blocks_are_really_lost() {
     let counter_at_opening = |folder: &Path| open_small(folder).counter().unwrap().at_opening;
     let (folder, all, old_place) = moved();
     fs::write(folder.path().join("counter"), eggs_blockd_core::counter::encode(7)).unwrap();
@@ -181,7 +181,7 @@ fn full_disk_opens_and_recovers_once_space_is_free() {
 }
 
 #[test]
-fn a_journal_without_a_durable_name_is_written_again() {
+fn journal_is_rewritten_after_its_directory_sync_fails() {
     let folder = closed_disk();
     let (store, faults) = open_faulty(folder.path());
     let all = blocks(&[100, 5000]);

@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parents_are_tried_then_the_top_and_then_the_root() {
+    fn file_of_missing_directory_falls_back_to_parents_then_top_directory_then_root() {
         let [own, parent, top] = [11, 12, 13].map(InodeId);
         let mut burials = BurialDestinations::default();
         burials.learn_parent(own, parent);

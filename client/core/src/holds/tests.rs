@@ -160,7 +160,7 @@ fn unlink(name: &'static str) -> Op {
 }
 
 #[test]
-fn files_stay_cached_only_if_holds_cover_files() {
+fn files_stay_cached_only_if_write_delegations_cover_files() {
     for covers_files in [true, false] {
         let mut world = World::new(covers_files);
         world.make("f");
@@ -222,7 +222,7 @@ fn a_link_stays_a_link_if_anything_comes_before_the_unlink() {
 }
 
 #[test]
-fn bypass_result_is_cached_unless_another_write_overlapped() {
+fn result_of_unqueued_write_is_cached_unless_another_write_overlapped() {
     let done = [pb::WriteResult { result: Some(Written::Done(pb::Done {})), time: 77 }];
     let stat = shard_request::Op::Stat(pb::Stat { inode: directory(1).0, at: 0 });
     for is_alone in [true, false] {
@@ -280,7 +280,7 @@ fn queue_continues_after_a_stale_reservation() {
 }
 
 #[test]
-fn own_directories_are_held_however_slowly_each_fills() {
+fn own_new_directories_get_write_delegations_however_slowly_each_fills() {
     for are_own in [true, false] {
         let mut world = World::new(true);
         world.wait(3000);
@@ -296,7 +296,7 @@ fn own_directories_are_held_however_slowly_each_fills() {
 }
 
 #[test]
-fn version_with_pieces_is_cached_unless_changed_concurrently() {
+fn version_with_shared_ranges_is_cached_unless_changed_concurrently() {
     for is_changed in [false, true] {
         let mut world = World::new(true);
         let old = world.make("f");

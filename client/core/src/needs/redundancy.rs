@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn restripe_only_drops_redundancy_that_no_need_requires() {
+    fn restripe_keeps_redundancy_that_another_hard_link_requires() {
         let disks = |parity| Redundancy::new(Some(parity), false);
         let object = Redundancy::new(None, true);
         let both = Redundancy { in_bucket: true, ..disks(2) };

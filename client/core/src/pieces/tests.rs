@@ -288,7 +288,7 @@ proptest! {
 }
 
 #[test]
-fn invalid_pieces_are_rejected() {
+fn invalid_shared_ranges_are_rejected() {
     let read = |change: fn(&mut pb::Piece, InodeId)| {
         let mut shards = Shards::default();
         let sum = Crc::of(b"abc");
@@ -309,7 +309,7 @@ fn invalid_pieces_are_rejected() {
 }
 
 #[test]
-fn a_file_with_too_many_changes_still_borrows_its_long_ranges() {
+fn file_with_too_many_changes_still_shares_its_long_ranges() {
     let mut recipe = Recipe::default();
     let file = InodeId(1);
     let size = 1 << 40;

@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn mismatched_bytes_or_rules_are_not_trusted() {
+    fn written_data_is_not_reused_if_its_crc_or_storage_rules_differ() {
         let mut catalog = Catalog::default();
         let own = Bytes::from_static(b"contents");
         assert!(!catalog.add_written((file(1), Crc::of(b"Contents")), &own, None, rules()));

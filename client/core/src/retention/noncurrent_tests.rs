@@ -66,7 +66,7 @@ fn verdict(places: &Places, directory: u64, entry: &Entry, hours: u64) -> Verdic
 }
 
 #[test]
-fn only_versions_and_locked_entries_outlast_keep() {
+fn only_object_versions_and_locked_entries_outlast_the_keep_period() {
     let places = known(vec![versioned(place(1, ROOT)), place(2, inode(1)), place(3, ROOT)]);
     let with = |state| Entry { version: Some(state), ..file(3, 5) };
     let plain = VersionState::default();
@@ -91,7 +91,7 @@ fn only_versions_and_locked_entries_outlast_keep() {
 }
 
 #[test]
-fn nearest_noncurrent_applies_above_or_below_versioning() {
+fn nearest_noncurrent_version_policy_applies_wherever_versioning_is_set() {
     let places = known(vec![
         lasting(20, place(1, ROOT)),
         versioned(place(2, inode(1))),

@@ -221,7 +221,7 @@ fn reply_overtaken_by_write_or_recall_is_not_cached() {
 }
 
 #[test]
-fn cache_is_not_used_after_trust_expires_or_leader_changes() {
+fn cache_is_not_used_after_read_delegation_expires_or_leader_changes() {
     let mut world = World::new(10);
     assert!(!world.read(&walk(1)) && world.read(&walk(1)));
     assert!(world.holds.answer(SHARD, &walk(1), world.now + READER_TRUST).is_none());

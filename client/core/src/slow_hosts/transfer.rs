@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn saturated_link_explains_wait_until_fetch_is_skipped() {
+    fn fetch_on_saturated_link_counts_as_stalled_only_if_host_is_quiet_or_skips_it() {
         let full =
             FetchWait { lasts: 9 * SECOND, host_bytes: 50, host_quiet_for: Duration::ZERO, asked_bytes: 100 };
         assert_eq!(full.stalled_for(), Duration::ZERO);

@@ -392,7 +392,7 @@ fn with_versions(count: usize) -> (Store, Vec<VersionId>) {
 }
 
 #[test]
-fn plan_is_rejected_after_a_concurrent_drop() {
+fn planned_version_deletion_is_rejected_after_a_concurrent_deletion() {
     for (first, second) in [(0, 1), (1, 0)] {
         let (mut store, ids) = with_versions(3);
         let Plan::Drop(late) = store.plan(ids[second]) else { panic!("no plan") };

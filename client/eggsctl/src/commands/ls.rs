@@ -375,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn golden_dead_listing() {
+    fn listing_of_deleted_entries_has_stable_format() {
         let mut dead = row("b", InodeType::File, 1);
         dead.died_at = Some(Time(1_700_000_001_000_000_000));
         dead.owned = false;
@@ -386,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn golden_dead_listing_on_a_terminal() {
+    fn listing_of_deleted_entries_on_a_terminal_has_stable_format() {
         let lines =
             [row("f", InodeType::File, 3 << 29), row("d", InodeType::Directory, 0)].map(|mut dead| {
                 dead.died_at = Some(Time(1_700_000_001_000_000_000));

@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn attributes_of_a_later_time_are_not_shown() {
+    fn attributes_newer_than_the_requested_time_are_not_shown() {
         let mut found = found(InodeType::File, Details::File(Vec::new(), Disks::default()));
         found.metadata.is_later = true;
         let text = text(&found);

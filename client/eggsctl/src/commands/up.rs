@@ -558,7 +558,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn golden_ready() {
+    fn startup_message_has_stable_format() {
         let usual = [eggs_client::DEFAULT_SHUCKLE.to_owned()];
         let text = ready(
             0.4213,

@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn closing_is_advised_only_after_the_upgrade() {
+    fn requiring_logins_is_advised_only_after_the_upgrade() {
         let advice = |level, probed: &Probed| {
             open(&ClusterMapReply { level, ..map() }, probed, &["a:5000".to_owned()]).advice
         };

@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn hosts_of_0_2_0_are_named_and_do_not_keep_the_cluster_open() {
+    fn hosts_of_0_2_0_are_reported_but_do_not_block_requiring_logins() {
         let mut map = upgraded();
         (map.level, map.stores[0].level) = (LEVEL_PAST, LEVEL_PAST);
         let found = find(&map, &probed(&[])).unwrap();

@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn directory_must_have_one_name_in_its_owner() {
+    fn directory_must_have_exactly_one_entry_in_its_parent() {
         let [child, owner, other] = [7, 8, 9].map(InodeId);
         let name = |directory, name: &'static str| DirectoryEdge {
             directory,

@@ -82,7 +82,7 @@ async fn unreadable_directory_does_not_abort_fsck() {
 }
 
 #[tokio::test]
-async fn directory_named_during_check_is_not_an_orphan() {
+async fn directory_linked_during_check_is_not_an_orphan() {
     let [named, damaged, unnamed] = directories();
     let (client, _server) = connect(FakeShard { named, damaged }).await;
     let differences = [named, unnamed].map(|child| Difference { parent: ROOT, child, surplus: 1 });

@@ -179,7 +179,7 @@ mod tests {
 
     /// Records in existing destinations must remain readable.
     #[test]
-    fn record_format_is_stable() {
+    fn replication_state_format_is_stable() {
         let golden = r#"{"source":{"cluster":"07","path":"/data"},"own_until_ns":3,"complete":{"at_ns":1,"began_ns":2,"ended_ns":3,"original":4,"copy":5}}"#;
         let stored: StoredFollowState = serde_json::from_str(golden).unwrap();
         assert_eq!(serde_json::to_string(&stored).unwrap(), golden);

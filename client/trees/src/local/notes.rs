@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn note_persists_across_runs_and_is_exclusive() {
+    fn resume_record_persists_across_runs_and_is_used_by_one_at_a_time() {
         let folder = tempfile::tempdir().unwrap();
         let take = |about: &[&[u8]]| Note::take_in(folder.path(), about);
         let (note, begun) = take(&[b"put", b"a"]).unwrap();
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn expired_notes_are_removed_with_their_partial_files() {
+    fn expired_resume_records_are_removed_with_their_partial_files() {
         let folder = tempfile::tempdir().unwrap();
         let partial = folder.path().join("partial");
         fs::write(&partial, "half").unwrap();
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn note_format_for_local_files_is_stable() {
+    fn resume_record_format_for_local_files_is_stable() {
         let source = r#"{"inode":3,"size":4,"modified":[5,6],"changed":[7,8]}"#;
         let note = format!(r#"{{"put":{{"file":1,"cookie":2,"source":{source}}}}}"#);
         let begun: ResumeState = serde_json::from_str(&note).unwrap();
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_note_is_ignored() {
+    fn malformed_resume_record_is_ignored() {
         let folder = tempfile::tempdir().unwrap();
         fs::write(folder.path().join("a"), "{\"put\":{}}").unwrap();
         let (_, begun) = Note::open(folder.path().join("a")).unwrap();

@@ -87,7 +87,7 @@ mod tests {
     use crate::policy::PolicyChange;
 
     #[test]
-    fn noncurrent_turns_versioning_on_only_where_it_is_not_set() {
+    fn noncurrent_policy_enables_versioning_only_where_versioning_is_unset() {
         let versioning = Some(Versioning { changes: vec![1, 2], ends_at: 0 });
         let retention = Some(Retention { versioning, ..Retention::default() });
         let suspended = Policies { retention, ..Policies::default() };

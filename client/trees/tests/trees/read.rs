@@ -84,7 +84,7 @@ async fn totals_find_and_walk_report_a_tree() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn living_and_dead_entries_are_listed() {
+async fn current_and_deleted_entries_are_listed() {
     let world = World::start().await;
     world.files(&FILES).await;
     let ((trees, events), view) = (recorded(&world), world.client.at(Time::ZERO));

@@ -251,7 +251,7 @@ fn uncertain_steps_are_retried_with_backoff() {
 }
 
 #[test]
-fn locked_edge_returns_busy() {
+fn locked_directory_entry_returns_busy() {
     let mut rig = Rig::new();
     let tag = write(&rig.begin(move_file())).2;
     let out = rig.refuse(tag, ShardError::Locked);
@@ -434,7 +434,7 @@ fn loop_is_reported_only_if_new_parent_still_exists() {
 }
 
 #[test]
-fn recovered_cleared_moves_resume_first_without_rereading() {
+fn moves_that_passed_the_loop_check_resume_first_after_failover_without_rechecking() {
     let mut rig = Rig::new();
     let first = directory(3, 1);
     let second = directory(4, 1);
@@ -458,7 +458,7 @@ fn recovered_cleared_moves_resume_first_without_rereading() {
 }
 
 #[test]
-fn takeover_fails_if_a_later_driver_exists() {
+fn takeover_fails_if_a_newer_coordinator_exists() {
     let mut rig = Rig::new();
     let mut drives = |number| {
         rig.log(Driver::take_over().command.unwrap());
@@ -471,7 +471,7 @@ fn takeover_fails_if_a_later_driver_exists() {
 }
 
 #[test]
-fn clearances_that_are_lost_are_proposed_again() {
+fn lost_proposal_of_a_passed_loop_check_is_retried() {
     let mut rig = Rig::new();
     let out = rig.begin(move_directory(directory(3, 1)));
     let out = read(&mut rig, out, &[directory(2, TO)]);
@@ -500,7 +500,7 @@ fn lost_finish_proposals_are_retried() {
 }
 
 #[test]
-fn new_driver_resumes_in_order_and_ignores_stale_input() {
+fn new_coordinator_resumes_in_order_and_ignores_stale_input() {
     let mut rig = Rig::new();
     let effect = Effect::Begun {
         transaction: TransactionId(1),
@@ -544,7 +544,7 @@ fn finish_batch_is_proposed_when_full_or_after_delay() {
 }
 
 #[test]
-fn transaction_newer_than_stuck_one_is_forgotten_after_late_max() {
+fn transaction_newer_than_a_stuck_one_is_forgotten_after_the_maximum_message_delay() {
     let mut rig = Rig::new();
     rig.begin(mkdir(b"stuck"));
     let tag = write(&rig.begin(mkdir(b"n"))).2;

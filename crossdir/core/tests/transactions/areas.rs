@@ -218,14 +218,14 @@ fn run(seed: u64, bug: Option<Bug>) -> Result<(), String> {
 
 #[test]
 #[ignore = "in the full suite"]
-fn no_inode_lists_an_area_that_it_is_not_in() {
+fn inodes_record_only_the_access_areas_that_contain_them() {
     for seed in 0..SEEDS {
         assert_eq!(run(seed, None), Ok(()), "seed {seed}");
     }
 }
 
 #[test]
-fn a_janitor_that_marks_locked_entries_is_caught() {
+fn checker_detects_janitor_that_assigns_access_areas_through_locked_entries() {
     assert!(
         (0..SEEDS).any(|seed| run(seed, Some(Bug::MarksLocked)).is_err_and(|why| why.starts_with("AR-1")))
     );

@@ -229,7 +229,7 @@ fn run(scenario: &Scenario, kill_at: Option<u64>, seed: u64, weather: FaultRates
 
 #[test]
 #[ignore = "in the full suite"]
-fn driver_crash_before_any_output_gives_same_result() {
+fn coordinator_crash_at_any_step_gives_same_result() {
     let mut killed = 0;
     for scenario in scenarios() {
         let (undisturbed, outputs, _) = run(&scenario, None, 1, FaultRates::default());
@@ -320,7 +320,7 @@ fn stuck_transaction_blocks_only_conflicting_ones() {
 /// transaction. A second move of the directory, under the renamed entry, must wait until the first has set
 /// the owner. Otherwise a retry of the first move's step could be applied last.
 #[test]
-fn directory_moved_twice_ends_with_latest_owner() {
+fn directory_moved_twice_ends_with_latest_parent() {
     for wait in 1..20 {
         let mut world = World::new(wait, FaultRates::default());
         let a = make(&mut world, ROOT, b"a");

@@ -104,7 +104,7 @@ fn pairs(operations: &[Operation]) -> impl Iterator<Item = (&Operation, &Operati
 
 #[test]
 #[ignore = "in the full suite"]
-fn every_pair_is_correct_in_every_interleaving() {
+fn every_pair_of_operations_is_correct_in_every_interleaving() {
     let all_crash = full() || std::env::var("EGGS_EXPLORE").is_ok_and(|value| value == "crashes");
     let tree = scenario::plant();
     let operations = scenario::operations(&tree.places);
@@ -229,7 +229,7 @@ fn conflicting_pairs_survive_two_crashes() {
 /// XD-8: a driver that was replaced without knowing it does no harm.
 #[test]
 #[ignore = "in the full suite"]
-fn replaced_driver_that_keeps_running_is_harmless() {
+fn replaced_coordinator_that_keeps_running_is_harmless() {
     let tree = scenario::plant();
     let operations = scenario::operations(&tree.places);
     let bounds = Bounds { lives_on: true, in_order: !full(), ..CRASH };

@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn root_must_be_a_plain_path_below_slash() {
+    fn volume_root_must_be_a_normal_absolute_path_other_than_slash() {
         assert_eq!(root("//k8s//volumes/").as_deref(), Ok("/k8s/volumes"));
         for path in ["", "/", "//", "volumes", "/volumes/..", "/."] {
             assert!(root(path).is_err(), "{path}");

@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn only_non_writing_snapshot_claims_are_read_only() {
+    fn volume_is_read_only_only_if_made_from_a_snapshot_with_read_only_access_modes() {
         let snapshot = Some(Content::Snapshot("snapshot:s".to_owned()));
         let is_read_only = |modes: &[Mode], content| claim(modes, content).unwrap().is_read_only;
         assert!(is_read_only(&[Mode::MultiNodeReaderOnly], snapshot.clone()));

@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_is_needed_by_views_and_by_unfinished_copies() {
+    fn snapshot_is_needed_by_read_only_volumes_and_by_unfinished_copies() {
         let view: VolumeRecord = serde_json::from_str(VOLUME).unwrap();
         assert!(!view.needs_snapshot("snapshot:other"));
         let needs = |is_view| {

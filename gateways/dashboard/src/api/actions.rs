@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn a_drain_warns_if_fitted_files_lose_parity_or_exact_ones_cannot_move() {
+    fn drain_warns_if_automatic_layouts_lose_parity_or_fixed_ones_cannot_move() {
         assert_eq!(drain_warning(6, None), None);
         assert_eq!(drain_warning(4, None).unwrap(), "Afterwards, files survive the loss of only 1 drive.");
         assert_eq!(drain_warning(3, None), None);

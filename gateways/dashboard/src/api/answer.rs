@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_only_readable_without_a_device_to_spare() {
+    fn verdict_is_readable_instead_of_safe_without_a_device_to_spare() {
         let mut map = map();
         map.stores.iter_mut().for_each(|store| store.device = 1);
         assert_eq!(judge(&map, None, &[]).1, "All files are readable.");
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_only_readable_without_a_host_to_spare() {
+    fn verdict_is_readable_instead_of_safe_without_a_host_to_spare() {
         let mut map = map();
         map.stores[0].alive = false;
         assert_eq!(judge(&map, None, &[]).1, "All files are readable.");

@@ -262,7 +262,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bursts_become_one_moment_and_lone_changes_stay_apart() {
+    fn timeline_merges_bursts_of_changes_and_keeps_lone_changes_apart() {
         assert_eq!(moments(&[]), []);
         let replaced = [(Time(5), TimelineChange::Added), (Time(5), TimelineChange::Removed)];
         let moment = TimelineMark { at: Instant(Time(5)), before: Instant(Time(4)), added: 1, removed: 1 };

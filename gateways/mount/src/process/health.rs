@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_backlog_ages_only_while_no_request_is_taken() {
+    fn request_backlog_ages_only_while_no_request_is_read() {
         let mut backlog = UnreadRequestBacklog::default();
         let start = Instant::now();
         for (second, taken, age) in [

@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn closer_state_is_read_from_proc() {
+    fn state_of_the_closing_process_is_read_from_proc() {
         let proc = tempfile::tempdir().unwrap();
         let proc = proc.path();
         add(proc, 10, LIVING, 0, &[(5, "0100000"), (6, "0100001")]);

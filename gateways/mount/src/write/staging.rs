@@ -373,7 +373,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn all_stages_share_a_limit() {
+    async fn all_staged_files_share_one_space_limit() {
         let directory = tempfile::tempdir().unwrap();
         let staging = Staging::new(directory.path().to_owned(), 1 << 20, GRACE);
         let one = staging.stage();
@@ -388,7 +388,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn overflow_overlays_earlier_bytes_and_counts_against_the_limit() {
+    async fn writes_kept_in_memory_after_a_disk_failure_are_readable_and_count_against_the_limit() {
         let not_a_directory = tempfile::NamedTempFile::new().unwrap();
         let staging = Staging::new(not_a_directory.path().to_owned(), 10, GRACE);
         let stage = staging.stage();

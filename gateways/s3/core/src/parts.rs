@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_are_checked_and_joined() {
+    fn part_ranges_sizes_and_order_are_validated_and_adjacent_ranges_are_merged() {
         let code = |header| copied_range(Some(header), 10).map_err(|refusal| refusal.code);
         assert_eq!(
             [code("bytes=2-9"), code("bytes=2-10"), code("bytes=2-")],

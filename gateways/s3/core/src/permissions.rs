@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_permissions_not_implied_by_the_parent_count_as_lost() {
+    fn only_permissions_not_inherited_from_the_parent_need_preserving() {
         let both = &[ACCESS, DEFAULT][..];
         let access = &both[..1];
         let none = &both[..0];

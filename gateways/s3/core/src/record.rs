@@ -295,7 +295,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn record_applies_only_to_matching_contents() {
+    fn stored_etag_and_checksums_apply_only_while_contents_are_unchanged() {
         let header = |name: &str| (name == "content-encoding").then_some("gzip,aws-chunked");
         let sum = Some(Sum(Algorithm::Crc32c, "AAAA".to_owned()));
         let mut record =
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn only_0_3_0_records_treat_well_known_names_as_notes() {
+    fn well_known_client_xattrs_are_dropped_only_from_objects_written_by_0_3_0() {
         let older = vec![(RECORD.into(), r#"{"of":[1,2],"etag":"a"}"#.into())];
         for (record, kept) in [
             (Record::default(), 1),

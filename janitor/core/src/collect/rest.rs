@@ -119,7 +119,7 @@ mod tests {
 
     /// A resumed visit would miss a version that is dropped later.
     #[test]
-    fn visit_that_left_versions_cannot_be_resumed() {
+    fn visit_that_kept_old_versions_forces_a_full_scan_next_time() {
         let mut looks = PreviousVisits::default();
         looks.remember(DIRECTORY, &visit(ALL_TIME, ALL_VERSIONS, NOW - 1));
         assert!(looks.begin(DIRECTORY, &[]).is_some());

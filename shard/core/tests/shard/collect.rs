@@ -111,7 +111,7 @@ fn collecting_entry_removes_file_and_records_history_gap() {
 
 /// GC-5
 #[test]
-fn collect_requires_grace_period_before_snapshot_read() {
+fn collection_requires_snapshot_list_read_a_grace_period_after_deletion() {
     let mut shard = Shard::raised();
     shard.put(ROOT, "f", b"");
     shard.ok(unlink(ROOT, "f"));
@@ -208,7 +208,7 @@ fn open_file_is_kept_until_all_holders_release_or_expire() {
 
 /// GC-4
 #[test]
-fn living_locked_and_held_files_are_never_collected() {
+fn live_locked_and_open_files_are_never_collected() {
     let mut shard = Shard::raised();
     for name in ["back", "held", "locked"] {
         shard.put(ROOT, name, b"1");
@@ -293,7 +293,7 @@ fn removed_directory_is_collected_once_empty_and_unlocked() {
 }
 
 #[test]
-fn held_files_limit_applies_to_whole_request() {
+fn limit_on_files_kept_alive_applies_to_the_whole_request() {
     let mut shard = Shard::raised();
     let hold = |files| Op::HoldFiles(pb::HoldFiles { files: vec![1; files], ..Default::default() });
     let error = shard.prepare(vec![hold(BATCH_OPS_MAX), hold(1)], false).unwrap_err();
@@ -428,7 +428,7 @@ fn kept_instants_per_directory_are_bounded() {
 
 /// JA-15
 #[test]
-fn directory_is_due_in_exactly_one_share() {
+fn due_directory_is_listed_for_exactly_one_janitor() {
     let mut shard = Shard::raised();
     shard.put(ROOT, "f", b"1");
     shard.ok(unlink(ROOT, "f"));
@@ -443,7 +443,7 @@ fn directory_is_due_in_exactly_one_share() {
 
 /// SH-22
 #[test]
-fn first_death_schedules_collector_visit() {
+fn first_deletion_in_a_directory_schedules_a_collector_visit() {
     let mut shard = Shard::raised();
     let due = |shard: &Shard, until| {
         let views = |other: ShardId| (other == shard.shard).then_some(&shard.table);

@@ -227,7 +227,7 @@ fn remote_file_is_undeleted_locally_and_purged_by_coordinator() {
 }
 
 #[test]
-fn freeing_dead_edge_before_lock_forbids_the_lock() {
+fn late_lock_on_a_deleted_entry_is_refused_after_its_unlock() {
     let mut shard = Shard::default();
     shard.put(ROOT, "f", b"1");
     shard.ok(unlink(ROOT, "f"));

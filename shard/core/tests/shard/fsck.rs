@@ -121,7 +121,7 @@ fn sh_1_reports_undecodable_rows() {
 }
 
 #[test]
-fn sh_2_reports_edges_without_a_directory() {
+fn sh_2_reports_entries_without_a_directory() {
     expect("SH-2", |fixture| fixture.delete(schema::directory_key(fixture.directory)));
     expect("SH-2", |fixture| {
         fixture.delete(schema::living_key(fixture.directory, b"f"));
@@ -131,7 +131,7 @@ fn sh_2_reports_edges_without_a_directory() {
 }
 
 #[test]
-fn sh_3_reports_edges_without_a_target() {
+fn sh_3_reports_entries_without_a_target() {
     expect("SH-3", |fixture| fixture.delete(schema::file_key(fixture.file)));
     expect("SH-3", |fixture| fixture.delete(schema::file_key(fixture.blocks)));
     expect("SH-3", |fixture| {

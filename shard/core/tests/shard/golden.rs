@@ -137,7 +137,7 @@ fn history_and_parity_limit_encoding_is_stable() {
 
 /// The quota fields that the leader logs.
 #[test]
-fn quota_choice_encoding_is_stable() {
+fn encoding_of_logged_quota_fields_is_stable() {
     let assumed = pb::Assumed { missing: 1, directory: 2, name: "a".into(), target: 4, bytes: 5 };
     let chosen = pb::ChosenOp { assumed: Some(assumed), parity_min: 2, ..Default::default() };
     let golden = "f81a02921c200901000000000000001102000000000000001a01612104000000000000002805";

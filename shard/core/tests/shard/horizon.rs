@@ -120,7 +120,7 @@ const SCENARIOS: [(&str, GarbageScenario); 11] = [
 ];
 
 #[test]
-fn all_garbage_waits_for_the_horizon() {
+fn garbage_is_erased_only_after_a_newer_backup() {
     for (way, make) in SCENARIOS {
         let (mut shard, file) = with_file(Shard::raised());
         make(&mut shard, file);
@@ -162,7 +162,7 @@ fn garbage_from_older_level_waits_for_backup_after_upgrade() {
 }
 
 #[test]
-fn deferred_objects_wait_in_rows_that_scans_skip() {
+fn cloud_objects_awaiting_erasure_are_kept_in_rows_that_scans_skip() {
     let (mut shard, file) = with_file(Shard::raised());
     let object = copy(&mut shard, file);
     purge(&mut shard, "f");
@@ -195,7 +195,7 @@ fn deferred_objects_wait_in_rows_that_scans_skip() {
 }
 
 #[test]
-fn loans_do_not_wait_and_dummy_block_forgets_no_real_block() {
+fn shared_data_is_released_without_waiting_for_a_backup_but_blocks_are_not() {
     let mut shard = Shard::raised();
     let inline = eden(shard.ok(start(ROOT, Some(inline_span(0, b"x")))));
     let borrower = eden(shard.ok(start(ROOT, Some(span()))));
@@ -213,7 +213,7 @@ fn loans_do_not_wait_and_dummy_block_forgets_no_real_block() {
 }
 
 #[test]
-fn page_ends_after_many_waiting_rows() {
+fn garbage_page_ends_after_many_rows_that_wait_for_a_backup() {
     let mut shard = Shard::raised();
     let mut files = Vec::new();
     for _ in 0..42 {

@@ -712,7 +712,7 @@ proptest! {
 
     /// Applies operations that no leader has prepared, with missing or made-up choices.
     #[test]
-    fn made_up_choices_get_a_reply(
+    fn commands_with_made_up_leader_decisions_get_a_reply(
         raised in any::<bool>(),
         ops in prop::collection::vec((prop_oneof![client_ops(), janitor_ops()], times(), prop::collection::vec(0u64..9, 0..7)), 1..10),
     ) {

@@ -167,7 +167,7 @@ fn new_readers_yield_to_waiting_writer_for_limited_time() {
 }
 
 #[test]
-fn any_byte_locks_take_free_bytes_and_kinds_are_independent() {
+fn lock_on_any_free_byte_gets_its_own_byte_and_does_not_conflict_with_flock() {
     let mut shard = Shard::raised();
     let slot = LockRange { last: 2, any_byte: true, ..WRITE };
     let [a, b, c, d] = shard.leases();
@@ -181,7 +181,7 @@ fn any_byte_locks_take_free_bytes_and_kinds_are_independent() {
 }
 
 #[test]
-fn try_lock_waits_for_lingering_holder_to_reply() {
+fn try_lock_waits_for_the_reply_of_a_mount_that_caches_the_lock() {
     let mut shard = Shard::raised();
     let (mount, [other]) = (shard.numbered(take(true)), shard.leases());
     assert!(shard.grants(mount, Try, WRITE));
@@ -231,7 +231,7 @@ fn late_publications_are_refused() {
 }
 
 #[test]
-fn keys_compare_and_set_and_end_with_their_leases() {
+fn keys_support_compare_and_set_and_expire_with_their_leases() {
     let mut shard = Shard::raised();
     let first = shard.numbered(put_key(ROOT, "k", Some(0), 1000));
     assert_eq!(shard.refused(put_key(ROOT, "k", Some(0), 0)), ShardError::Exists);
@@ -352,7 +352,7 @@ fn sample() -> Shard {
 }
 
 #[test]
-fn golden_rows() {
+fn lease_row_encoding_is_stable() {
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let counts = pb::ShardMetaRow { leases: 1, claims: 2, keys: 3, ..Default::default() };
     assert_eq!(hex(&counts.encode_to_vec()), "d00501d80502e00503");

@@ -117,7 +117,7 @@ fn refused_link_operations_change_nothing() {
 }
 
 #[test]
-fn anchor_is_purged_with_last_link_and_first_version_with_first_name() {
+fn linked_file_is_purged_with_its_last_link_and_first_version_with_its_first_name() {
     let (mut shard, file, made) = linked(ROOT);
     let saved = link(shard.ok(save(file))).inode;
     shard.batch(vec![unlink(ROOT, "a"), unlink(ROOT, "b")]);
@@ -131,7 +131,7 @@ fn anchor_is_purged_with_last_link_and_first_version_with_first_name() {
 }
 
 #[test]
-fn held_and_excess_versions_are_left_to_the_collector() {
+fn open_and_excess_versions_of_a_linked_file_are_left_to_the_collector() {
     let (mut shard, file, made) = linked(ROOT);
     let last = (0..200).fold(file, |version, _| link(shard.ok(save(version))).inode);
     shard.batch(vec![
@@ -150,7 +150,7 @@ fn held_and_excess_versions_are_left_to_the_collector() {
 }
 
 #[test]
-fn latest_mark_wins_for_name_on_another_shard() {
+fn link_count_follows_the_latest_report_about_a_name_on_another_shard() {
     let (mut shard, file, pb::HardLinkReply { link, anchor: directory, .. }) = linked(elsewhere());
     let name = || stub(InodeId(link)).into();
     let died_at = dead(&shard, directory)[0].died_at;

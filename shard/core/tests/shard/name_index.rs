@@ -191,7 +191,7 @@ fn fsck_finds_missing_and_stray_index_rows() {
 }
 
 #[test]
-fn backdated_birth_falls_back_to_a_listing() {
+fn backdated_entry_creation_falls_back_to_a_listing() {
     let mut shard = indexed();
     let directory = ROOT;
     let transaction = 3;

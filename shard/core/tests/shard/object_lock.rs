@@ -173,7 +173,7 @@ fn locked_file_can_be_replaced_but_not_removed_until_lock_ends() {
 }
 
 #[test]
-fn lock_cannot_be_shortened_follows_key_and_needs_secret_to_break() {
+fn lock_cannot_be_shortened_and_only_the_cluster_secret_breaks_it() {
     let mut shard = Shard::raised();
     let file = shard.put(ROOT, "f", b"1");
     let until = shard.now + DAY;

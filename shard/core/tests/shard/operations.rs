@@ -148,7 +148,7 @@ fn rename_checks_file_and_directory_types() {
 }
 
 #[test]
-fn unlink_moves_to_the_dead_map() {
+fn unlink_moves_the_entry_to_history() {
     let mut shard = Shard::default();
     let file = shard.put(ROOT, "f", b"1");
     shard.mkdir(1, ROOT, "d");

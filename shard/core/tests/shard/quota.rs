@@ -52,7 +52,7 @@ fn local_move(old_directory: u64, target: u64, new_directory: u64) -> Op {
 }
 
 #[test]
-fn only_growth_needs_credit() {
+fn only_growth_needs_quota_credit() {
     let (mut shard, [top, sub, out]) = limited(both_limits());
     let inside = shard.put(sub, "f", &[1; 100]);
     let outside = shard.put(out, "f", &[1; 30]);

@@ -227,7 +227,7 @@ fn second_walk_matches_standalone_walk_or_is_omitted() {
 }
 
 #[test]
-fn list_ahead_is_depth_first_and_returns_only_complete_directories() {
+fn listing_prefetch_is_depth_first_and_returns_only_complete_directories() {
     let mut shard = Shard::raised();
     let [a, b, large] = [(1, "a"), (2, "b"), (3, "large")].map(|(n, name)| shard.mkdir(n, ROOT, name));
     let below = shard.mkdir(4, a, "below");

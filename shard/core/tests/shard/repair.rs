@@ -43,7 +43,7 @@ fn on_service(shard: &Shard, block_service: u64) -> Vec<(u64, u32, bool)> {
 }
 
 #[test]
-fn blocks_are_swapped() {
+fn replacement_blocks_are_swapped_in_and_old_ones_become_garbage() {
     let mut shard = Shard::default();
     let file = shard.put_blocks("f", 1000);
     let old = shard.blocks(file);
@@ -197,7 +197,7 @@ fn damaged_block_is_rewritten_in_place_without_spare_disk() {
 }
 
 #[test]
-fn replacements_respect_only_and_avoid_lists() {
+fn replacement_blocks_respect_allow_and_avoid_lists() {
     let mut shard = Shard::with(cluster(12));
     let file = shard.put_blocks("f", 1000);
     let unused: Vec<u64> =
@@ -351,7 +351,7 @@ fn swaps_into_purged_file_are_refused() {
 }
 
 #[test]
-fn contents_are_swapped() {
+fn swapping_contents_replaces_blocks_and_keeps_attributes() {
     let mut shard = Shard::default();
     let file = shard.put_blocks("f", 1000);
     let before = shard.stat(file);
@@ -621,7 +621,7 @@ fn drain_is_transparent_to_active_writer() {
 
 /// The leader has verified the proofs of the writer, and the block is moved before they are applied.
 #[test]
-fn a_block_is_moved_between_its_proof_and_its_certification() {
+fn moving_a_block_does_not_invalidate_an_already_verified_write_proof() {
     let mut shard = Shard::default();
     let file = eden(shard.ok(start(ROOT, Some(blocks_span(0, 1000, 5, 4, 2)))));
     let certify = Some(pb::CertifySpan { offset: 0, proofs: Shard::proofs(&file.blocks) });

@@ -127,7 +127,7 @@ proptest! {
 
     #[test]
     #[ignore = "in the full suite"]
-    fn counts_are_correct_or_not_reported(
+    fn span_placement_counts_are_correct_or_not_reported(
         mut domains in prop::collection::vec(0u8..4, 8),
         raised_at in 0usize..12,
         events in prop::collection::vec((0u8..12, any::<u8>()), 12..40),
@@ -205,7 +205,7 @@ fn early_certification_after_next_span_is_harmless() {
 }
 
 #[test]
-fn files_can_change_before_and_after_recount_cursor() {
+fn span_counts_stay_correct_when_files_change_during_a_recount() {
     let mut shard = Shard::at_level(LEVEL_PAST);
     let domains = [0, 0, 0, 0, 1, 1, 1, 1];
     shard.cluster = cluster_in(&domains);

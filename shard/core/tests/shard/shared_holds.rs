@@ -178,7 +178,7 @@ fn a_write_waits_until_its_recall_is_acknowledged() {
 }
 
 #[test]
-fn unresponsive_reader_delays_directory_once_for_one_lifetime() {
+fn unresponsive_reader_delays_writes_only_once_for_one_lease_period() {
     let (mut leader, one, _) = Leader::new();
     let reader = leader.reader();
     leader.share(reader, &[one]);
@@ -215,7 +215,7 @@ fn the_lease_of_a_dead_reader_ends_and_leaves_no_timer() {
 }
 
 #[test]
-fn new_leader_blocks_writes_until_readers_drop_all_holds() {
+fn new_leader_blocks_writes_until_readers_drop_all_read_delegations() {
     let (mut leader, one, other) = Leader::new();
     let living = leader.reader();
     let dead = leader.reader();
@@ -236,7 +236,7 @@ fn new_leader_blocks_writes_until_readers_drop_all_holds() {
 }
 
 #[test]
-fn a_directory_is_not_granted_until_its_write_is_known_to_be_applied() {
+fn read_delegation_is_not_granted_while_a_write_may_be_in_flight() {
     let (mut leader, one, other) = Leader::new();
     let reader = leader.reader();
     // The command's handler is cancelled, so it never reports the outcome.
@@ -267,7 +267,7 @@ fn attribute_change_accounts_for_in_flight_move() {
 }
 
 #[test]
-fn delayed_duplicate_request_does_not_end_newer_hold() {
+fn delayed_duplicate_request_does_not_end_newer_read_delegation() {
     let (mut leader, one, _) = Leader::new();
     let reader = leader.reader();
     leader.share(reader, &[one]);
@@ -313,7 +313,7 @@ fn reader_lease_requires_its_token() {
 }
 
 #[test]
-fn a_user_with_grants_holds_and_recalls_only_in_its_area() {
+fn user_with_grants_gets_and_recalls_delegations_only_in_its_access_area() {
     let (mut leader, own, foreign) = Leader::new();
     leader.shard.ok(Op::MarkArea(pb::MarkArea { inode: own, area: 1, ..Default::default() }));
     let grants = vec![pb::Grant { area: 1, role: pb::UserRole::Writer.into() }];
@@ -336,7 +336,7 @@ fn a_user_with_grants_holds_and_recalls_only_in_its_area() {
 }
 
 #[test]
-fn shared_and_exclusive_holds_exclude_each_other() {
+fn read_and_write_delegations_exclude_each_other() {
     let (mut leader, directory, _) = Leader::new();
     let reader = leader.reader();
     leader.share(reader, &[directory]);

@@ -221,7 +221,7 @@ fn locked_name_resolves_by_outcome_of_move() {
 }
 
 #[test]
-fn death_before_creation_or_in_future_is_refused() {
+fn deletion_time_before_creation_or_in_the_future_is_refused() {
     let mut shard = Shard::default();
     let file = shard.put(ROOT, "f", b"");
     let created = shard.list(pb::List { directory: ROOT, ..Default::default() })[0].created_at;
@@ -244,7 +244,7 @@ fn death_before_creation_or_in_future_is_refused() {
 }
 
 #[test]
-fn a_removal_is_undone() {
+fn unlocking_a_directory_cancels_its_removal() {
     let mut shard = Shard::default();
     let directory = shard.mkdir(1, ROOT, "d");
     shard.ok(lock_directory(2, directory, ROOT));
@@ -263,7 +263,7 @@ fn a_removal_is_undone() {
 }
 
 #[test]
-fn a_locked_edge_waits_for_its_transaction() {
+fn locked_entry_cannot_change_until_its_transaction_unlocks_it() {
     let mut shard = Shard::default();
     let file = shard.put(ROOT, "f", b"");
     shard.put(ROOT, "g", b"");
@@ -310,7 +310,7 @@ fn moved_file_is_owned_by_its_new_name() {
 }
 
 #[test]
-fn invalid_link_steps_are_refused() {
+fn invalid_transaction_steps_that_add_an_entry_are_refused() {
     let mut shard = Shard::default();
     let file = shard.put(ROOT, "f", b"");
     let directory = shard.mkdir(1, ROOT, "d");
@@ -342,7 +342,7 @@ fn invalid_link_steps_are_refused() {
 }
 
 #[test]
-fn an_owner_is_set() {
+fn step_sets_the_parent_of_a_directory_and_refuses_invalid_parents() {
     let mut shard = Shard::default();
     let a = shard.mkdir(1, ROOT, "a");
     let b = shard.mkdir(2, ROOT, "b");
@@ -432,7 +432,7 @@ fn locked_name_resolves_by_outcome_of_exchange() {
 }
 
 #[test]
-fn settle_requires_lock_and_valid_instant() {
+fn finishing_an_exchange_requires_the_lock_and_a_valid_instant() {
     let mut shard = Shard::default();
     let file = shard.put(ROOT, "f", b"");
     let other = shard.put(ROOT, "g", b"");
@@ -462,7 +462,7 @@ fn settle_requires_lock_and_valid_instant() {
 }
 
 #[test]
-fn owners_are_set_together_or_not_at_all() {
+fn parents_of_several_directories_are_set_together_or_not_at_all() {
     let mut shard = Shard::default();
     let a = shard.mkdir(1, ROOT, "a");
     let b = shard.mkdir(2, ROOT, "b");
@@ -530,7 +530,7 @@ fn nested_directories_are_created_and_discarded_together() {
 }
 
 #[test]
-fn link_replaces_only_the_named_directory_from_level_3() {
+fn step_that_adds_an_entry_replaces_only_the_expected_directory_from_level_3() {
     let mut shard = Shard::at_level(2);
     let old = shard.mkdir(1, ROOT, "old");
     let file = shard.put(ROOT, "file", b"");

@@ -22,7 +22,7 @@ fn mark_propagated(shard: &mut Shard, inode: u64) {
 
 /// TO-2. The reader may have listed the child's shard before the child was marked.
 #[test]
-fn a_directory_stays_stale_when_an_awaited_child_reports() {
+fn directory_totals_stay_stale_after_a_child_reports_until_they_are_propagated() {
     let mut shard = Shard::raised();
     let directory = shard.mkdir(1, ROOT, "d");
     let target = InodeId::new(InodeType::File, ShardId(9), 5);

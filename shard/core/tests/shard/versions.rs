@@ -58,7 +58,7 @@ fn lock_living(shard: &mut Shard, until: u64) {
 }
 
 #[test]
-fn marker_is_listed_only_on_request_and_at_no_instant() {
+fn delete_marker_is_listed_only_on_request_and_never_in_historical_listings() {
     let mut shard = Shard::raised();
     let file = shard.put(ROOT, "a", b"1");
     let results = shard.batch(vec![unlink(ROOT, "a"), marker(ROOT, "a")]);
@@ -80,7 +80,7 @@ fn marker_is_listed_only_on_request_and_at_no_instant() {
 }
 
 #[test]
-fn marker_cannot_be_undeleted_and_purging_it_leaves_no_gap() {
+fn delete_marker_cannot_be_undeleted_and_purging_it_leaves_no_history_gap() {
     let mut shard = Shard::raised();
     shard.put(ROOT, "other", b"");
     let before = shard.now;
@@ -107,7 +107,7 @@ fn marker_cannot_be_undeleted_and_purging_it_leaves_no_gap() {
 }
 
 #[test]
-fn only_a_key_without_an_object_gets_a_marker() {
+fn only_a_key_without_an_object_gets_a_delete_marker() {
     let mut shard = Shard::raised();
     shard.put(ROOT, "file", b"");
     shard.mkdir(1, ROOT, "directory");
@@ -128,7 +128,7 @@ fn only_a_key_without_an_object_gets_a_marker() {
 }
 
 #[test]
-fn a_version_keeps_its_state_between_the_names_of_its_key() {
+fn version_keeps_its_state_when_renamed_within_the_same_s3_key() {
     let mut shard = Shard::raised();
     shard.put(ROOT, "a", b"1");
     let since = living(&shard)[0].version_since();

@@ -139,7 +139,7 @@ fn a_span_needs_the_proofs_of_its_blocks() {
 
 /// Another process needs this information to resume the file after the original writer has exited.
 #[test]
-fn stat_eden_reports_write_progress() {
+fn stat_of_an_unfinished_file_reports_write_progress() {
     let mut shard = Shard::default();
     let first = eden(shard.ok(start(ROOT, Some(blocks_span(0, 1000, 0x11, 4, 2)))));
     let file = first.file;
@@ -257,7 +257,7 @@ fn concurrent_replacements_never_share_a_service() {
 }
 
 #[test]
-fn expiry_cycles_through_table_and_respects_limit() {
+fn unfinished_files_are_expired_in_batches_of_limited_size() {
     let mut shard = Shard::default();
     for _ in 0..5 {
         shard.ok(start(ROOT, Some(inline_span(0, b"x"))));
@@ -463,7 +463,7 @@ fn batch_publishes_several_files() {
 }
 
 #[test]
-fn staged_span_joins_own_file_once_in_order_with_proofs() {
+fn staged_spans_are_appended_to_their_file_in_order() {
     let mut shard = Shard::at_level(limits::LEVEL_0_5_0);
     let first = eden(shard.ok(start(ROOT, Some(blocks_span(0, 9000, 1, 4, 2)))));
     let stranger = eden(shard.ok(start(ROOT, None)));

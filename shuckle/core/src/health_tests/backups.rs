@@ -284,7 +284,7 @@ fn backup_settings_are_validated_and_protect_their_bucket() {
 
 /// BK-7.
 #[test]
-fn snapshot_lock_stops_logins_from_discarding_backups() {
+fn locked_snapshot_blocks_changes_that_would_discard_backups() {
     let mut registry = cluster();
     registry.change(&add_bucket(BUCKET, KEEP_DEFAULT));
     let now = Time(registry.now);

@@ -25,7 +25,7 @@ impl TestRegistry {
 }
 
 #[test]
-fn cut_is_reported_while_it_lasts() {
+fn network_partition_is_reported_while_it_lasts() {
     let mut registry = TestRegistry::three(STALE_AFTER);
     let words = "c does not reach b".to_owned();
     assert_eq!(registry.cuts_during(6, &[23, 99], &[]), BTreeSet::from([words.clone()]));
@@ -34,7 +34,7 @@ fn cut_is_reported_while_it_lasts() {
 }
 
 #[test]
-fn new_leader_is_not_healthy_until_it_can_rule_out_a_cut() {
+fn new_leader_is_not_healthy_until_it_can_rule_out_a_network_partition() {
     let healthy_beats = |unheard: &[u64]| {
         let mut registry = TestRegistry::three(STALE_AFTER);
         registry.restart(STALE_AFTER);
@@ -60,7 +60,7 @@ fn new_leader_is_not_healthy_until_it_can_rule_out_a_cut() {
 }
 
 #[test]
-fn offline_host_is_never_reported_as_a_cut() {
+fn offline_host_is_never_reported_as_a_network_partition() {
     for beats in 1..10 {
         let mut registry = TestRegistry::three(STALE_AFTER);
         let mut cuts = registry.cuts_during(9, &[], &[]);
@@ -72,7 +72,7 @@ fn offline_host_is_never_reported_as_a_cut() {
 }
 
 #[test]
-fn forwarded_heartbeats_of_a_disk_host_are_reported_as_a_cut() {
+fn forwarded_heartbeats_of_a_disk_host_are_reported_as_a_network_partition() {
     let mut registry = TestRegistry::three(STALE_AFTER);
     let address = "d:1".to_owned();
     let host = "d".to_owned();
@@ -89,7 +89,7 @@ fn forwarded_heartbeats_of_a_disk_host_are_reported_as_a_cut() {
 }
 
 #[test]
-fn occasionally_forwarded_heartbeats_are_not_a_cut() {
+fn occasionally_forwarded_heartbeats_are_not_a_network_partition() {
     let mut registry = TestRegistry::three(STALE_AFTER);
     let address = "d:1".to_owned();
     let host = "d".to_owned();

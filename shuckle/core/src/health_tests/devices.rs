@@ -122,7 +122,7 @@ fn backup_counts_only_if_it_and_the_blocks_survive_the_metadata_device() {
 }
 
 #[test]
-fn disks_keep_their_drives_while_some_are_missing_after_a_restart() {
+fn mapping_of_disks_to_physical_drives_is_kept_while_disks_are_missing() {
     let mut registry = TestRegistry::counting();
     // Returns the drives of disks 1 to 3. Device 0 means that the disk is missing.
     let mut start = |boot: u64, devices: [u64; 3]| {

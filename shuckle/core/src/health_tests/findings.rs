@@ -427,7 +427,7 @@ fn current_backups_raise_no_finding() {
 }
 
 #[test]
-fn status_keeps_its_released_kinds() {
+fn status_reports_the_same_problem_kinds_as_earlier_releases() {
     let mut map = healthy();
     map.stores[..2].iter_mut().for_each(|store| store.alive = false);
     let kinds = summarize(&map).reasons.iter().map(|reason| reason.kind).collect::<Vec<_>>();
@@ -463,7 +463,7 @@ fn advice_for_a_missing_disk_depends_on_the_cause() {
 }
 
 #[test]
-fn diskless_cluster_is_advised_to_restart_up_only_if_local() {
+fn advice_to_restart_eggsctl_up_is_given_only_for_a_local_diskless_cluster() {
     for (address, is_up) in [("127.0.0.1:1", true), ("b:1", false)] {
         let mut map = healthy();
         map.stores.iter_mut().for_each(|store| store.address = address.into());
@@ -525,7 +525,7 @@ fn even_or_small_load_raises_no_finding() {
 }
 
 #[test]
-fn a_shard_is_hot_after_two_busy_minutes_and_logs_nothing() {
+fn shard_is_reported_as_hot_after_two_busy_minutes() {
     let mut registry = TestRegistry::three(Duration::ZERO);
     let mut beat = Beat::new(11, StoreShard, "a").led(&(0..256).collect::<Vec<_>>(), 1, &[11, 12, 13]);
     beat.0.led[7].busiest_directory = 0x2a;

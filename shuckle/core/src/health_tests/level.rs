@@ -5,7 +5,7 @@ use super::*;
 
 /// RG-21.
 #[test]
-fn level_rises_only_when_no_store_can_downgrade() {
+fn feature_level_rises_only_when_no_store_can_downgrade() {
     let mut registry = TestRegistry::three(STALE_AFTER);
     registry.level = LEVEL;
     registry.beat_three(&["a", "b", "c"]);
@@ -39,7 +39,7 @@ fn level_rises_only_when_no_store_can_downgrade() {
 
 /// RG-21.
 #[test]
-fn offline_store_with_replicas_holds_back_the_level() {
+fn offline_store_with_replicas_holds_back_the_feature_level() {
     let mut registry = TestRegistry::three(STALE_AFTER);
     // A store of a host that was removed.
     registry.ok(&Beat::new(14, StoreShard, "d").op());
@@ -53,7 +53,7 @@ fn offline_store_with_replicas_holds_back_the_level() {
 }
 
 #[test]
-fn cluster_cannot_close_while_a_block_service_lacks_access_control() {
+fn logins_cannot_be_required_while_a_block_service_lacks_access_control() {
     let close = Op::Close(pb::Close {});
     let mut registry = TestRegistry::new(STALE_AFTER);
     apply(&mut registry.table, 2, Command::RaiseLevel(pb::RaiseLevel { level: LEVEL }));

@@ -142,7 +142,7 @@ fn a_restored_disk_gets_its_key_from_its_first_working_report() {
 
 /// BK-4, RG-39.
 #[test]
-fn restore_reuses_no_numbers_and_invalidates_old_passes() {
+fn restore_reuses_no_ids_and_invalidates_old_access_tokens() {
     let mut old = old_cluster();
     let (backup, _) = old.backup();
     let cut = old.now;
@@ -176,7 +176,7 @@ fn restore_reuses_no_numbers_and_invalidates_old_passes() {
 
 /// Replicas of 0.3.0 may apply the same entry.
 #[test]
-fn below_level_four_no_number_is_skipped() {
+fn command_to_skip_ids_is_rejected_below_feature_level_four() {
     let mut old = TestRegistry::new(Duration::ZERO);
     old.apply(Command::RaiseLevel(pb::RaiseLevel { level: LEVEL_TIERS }));
     let before = old.table.clone();
@@ -186,7 +186,7 @@ fn below_level_four_no_number_is_skipped() {
 }
 
 #[test]
-fn work_that_may_postdate_the_cut_is_redone() {
+fn work_that_may_be_newer_than_the_backup_is_redone_after_a_restore() {
     use pb::change_handover::Change;
     let mut old = old_cluster();
     old.change(&put_pin("before", old.now));
@@ -222,7 +222,7 @@ fn work_that_may_postdate_the_cut_is_redone() {
 
 /// RG-15.
 #[test]
-fn replicas_are_raised_once_there_are_enough_hosts() {
+fn replica_count_is_raised_once_there_are_enough_hosts() {
     let old = old_cluster();
     let mut new = start(&old.backup().0, &new_cluster(old.now, 1));
     let raise = |replicas| Op::RaiseReplicas(pb::RaiseReplicas { replicas });

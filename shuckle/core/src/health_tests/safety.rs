@@ -70,7 +70,7 @@ impl TestRegistry {
 }
 
 #[test]
-fn parity_that_new_files_would_not_get_does_not_count() {
+fn fault_tolerance_counts_only_parity_that_new_files_would_get() {
     let mut fitted = counts(&[2, 2, 2], &[]);
     fitted.shapes[0].shape.as_mut().unwrap().set_fit(pb::Fit::AnyClass);
     for (set, block_services, expected) in [
@@ -87,7 +87,7 @@ fn parity_that_new_files_would_not_get_does_not_count() {
 }
 
 #[test]
-fn exposed_files_are_a_problem_only_if_the_disks_allow_better() {
+fn files_at_risk_from_one_host_are_a_problem_only_if_better_placement_is_possible() {
     let mut registry = TestRegistry::counting();
     registry.count(1, Some(counts(&[2, 2, 2], &[])));
     assert_eq!((&registry.can_lose()[..], registry.texts()), ("any 1 host or 2 disks", vec![]));
@@ -108,7 +108,7 @@ fn exposed_files_are_a_problem_only_if_the_disks_allow_better() {
 }
 
 #[test]
-fn missing_disks_and_replicas_count() {
+fn missing_disks_and_replicas_reduce_the_reported_fault_tolerance() {
     let mut registry = TestRegistry::counting();
     let six_hosts = || Some(counts(&[], &[]));
     registry.count(1, six_hosts());
@@ -156,7 +156,7 @@ fn tolerance_is_unknown_with_missing_or_stale_counts() {
 }
 
 #[test]
-fn post_upgrade_spread_round_is_awaited_even_with_older_daemons() {
+fn health_waits_for_the_placement_check_after_an_upgrade_even_with_older_daemons() {
     let is_healthy = |state: &str, round_owed| {
         let kind = pb::JanitorTaskKind::JanitorTaskSpread.into();
         let tasks = vec![pb::JanitorTask { kind, state: state.to_owned(), round_owed, ..Default::default() }];
@@ -171,7 +171,7 @@ fn post_upgrade_spread_round_is_awaited_even_with_older_daemons() {
 }
 
 #[test]
-fn impossible_shapes_are_refused() {
+fn heartbeats_with_impossible_block_distributions_are_refused() {
     let mut registry = TestRegistry::counting();
     for in_domains in [&[1][..], &[2, 3], &[u32::MAX, u32::MAX]] {
         let mut beat = Beat::new(11, StoreShard, "a").led(&[0], 1, &[11, 12, 13]);
@@ -181,7 +181,7 @@ fn impossible_shapes_are_refused() {
 }
 
 #[test]
-fn new_leader_listens_until_its_own_election_is_reported() {
+fn new_leader_stays_in_its_grace_period_until_its_own_election_is_reported() {
     let mut registry = TestRegistry::new(Duration::ZERO);
     registry.whole();
     registry.restart(Duration::ZERO);

@@ -7,7 +7,7 @@ use super::*;
 use crate::summary::State;
 
 #[test]
-fn complete_cluster_is_healthy_and_fully_mapped() {
+fn complete_cluster_is_healthy_and_reports_all_its_capacity() {
     let mut registry = TestRegistry::new(Duration::ZERO);
     let empty = registry.summary();
     assert_eq!(empty.state, State::Unavailable);
@@ -127,7 +127,7 @@ fn lost_quorum_is_reported_with_the_missing_hosts() {
 }
 
 #[test]
-fn groups_waiting_for_hosts_report_how_many() {
+fn replica_groups_waiting_for_hosts_report_how_many_they_need() {
     let mut registry = TestRegistry::with_replicas(Duration::ZERO, 3);
     registry.ok(&Beat::new(11, StoreShard, "a").op());
     registry.ok(&Beat::new(21, StoreCrossdir, "a").op());

@@ -82,7 +82,7 @@ fn only_a_new_cluster_takes_more_parity_with_more_drives() {
 }
 
 #[test]
-fn written_off_disk_keeps_the_target_and_is_reused_on_return() {
+fn written_off_disk_keeps_the_redundancy_target_and_is_reused_on_return() {
     let mut registry = TestRegistry::with_drives(LEVEL_0_6_0, 2);
     registry.ok(&flags_of(&[1], DECOMMISSIONED, 0, true));
     assert_eq!(registry.first_disk().flags, 0, "it has returned before the janitor's request");
@@ -175,7 +175,7 @@ fn older_copy_of_a_disk_is_unverified_until_scrubbed() {
 }
 
 #[test]
-fn disks_closed_by_an_older_release_degrade_until_an_admin_decides() {
+fn disks_drained_by_an_older_release_degrade_the_cluster_until_an_admin_decides() {
     for (set, clear, target) in [(0, DECOMMISSIONED, 1), (DECOMMISSIONED, 0, 0)] {
         let mut registry = TestRegistry::with_drives(LEVEL_0_5_0, 3);
         registry.ok(&flags_of(&[1, 2], DECOMMISSIONED, 0, false));

@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn every_count_has_a_bound() {
+    fn every_measured_request_count_has_an_upper_bound() {
         for count in COUNTS {
             for row in
                 JOBS.iter().flat_map(|job| ["", FSYNC].map(|suffix| format!("{}_{count}{suffix}", job.row)))

@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gap_belongs_to_the_phase_it_overlaps_most() {
+    fn stall_is_attributed_to_the_phase_it_overlaps_most() {
         let began = Instant::now();
         let at = |ms: u64| began + Duration::from_millis(ms);
         let begun =

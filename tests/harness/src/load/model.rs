@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn in_doubt_call_applies_atomically_at_most_once() {
+    fn call_with_unknown_outcome_applies_atomically_at_most_once() {
         let renamed = || change(&[("a", file(1), None), ("b", file(2), file(1))]);
         let mut model = Model::default();
         model.doubt(renamed());

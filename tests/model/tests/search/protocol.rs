@@ -144,7 +144,7 @@ fn invariants_hold_for_three_transactions() {
 
 /// A driver that does not know it was replaced keeps running alongside the new driver.
 #[test]
-fn invariants_hold_with_two_concurrent_drivers() {
+fn invariants_hold_while_a_replaced_coordinator_keeps_running() {
     assert_no_violations(
         "pairs on 3 directories, two drivers",
         with_two_drivers(Scenario::every_pair(2, 1)),

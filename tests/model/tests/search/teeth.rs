@@ -33,7 +33,7 @@ fn assert_violation(scenario: Scenario, without: &[Weakness], expected: Check) {
 }
 
 #[test]
-fn weakened_claims_allow_loops() {
+fn weakened_loop_checks_for_moves_allow_directory_loops() {
     assert_violation(swap(0), &[ClearUnchecked], Check::NoLoop);
     assert_violation(swap(0), &[ClaimWhenRecorded], Check::NoLoop);
     assert_violation(swap(0), &[ForgetWhatWasOver], Check::NoLoop);
@@ -41,7 +41,7 @@ fn weakened_claims_allow_loops() {
 }
 
 #[test]
-fn exchange_must_claim_both_of_its_moves() {
+fn exchange_must_check_both_of_its_moves_for_directory_loops() {
     // The exchange puts a directory under directory 1, while directory 1 is concurrently moved under that
     // directory.
     let exchange = |crashes| Scenario::new(&[0, 0, 1], crashes).exchange((3, 1), (2, 0)).moved(1, 0, 2);
@@ -51,7 +51,7 @@ fn exchange_must_claim_both_of_its_moves() {
 }
 
 #[test]
-fn new_driver_must_know_which_transactions_were_cleared() {
+fn new_coordinator_must_know_which_transactions_passed_the_loop_check() {
     assert_violation(swap(1), &[DropClaims], Check::NoLoop);
     assert_violation(swap(2), &[AnyDriverClears], Check::NoLoop);
     assert_violation(swap(2), &[ViewBeforeTakeOver], Check::NoLoop);
@@ -61,7 +61,7 @@ fn new_driver_must_know_which_transactions_were_cleared() {
 }
 
 #[test]
-fn refusals_must_be_correct_and_durable() {
+fn transaction_refusals_must_be_correct_and_durable() {
     assert_violation(move_into_departing_child(0), &[RefuseUnchecked], Check::TrueRefusal);
     assert_violation(move_into_departing_child(1), &[AnswerBeforeRecorded], Check::OneAnswer);
     assert_violation(move_into_departing_child(1), &[AnyDriverFinishes], Check::Finishes);
@@ -71,7 +71,7 @@ fn refusals_must_be_correct_and_durable() {
 }
 
 #[test]
-fn dead_directories_must_have_exactly_one_owner() {
+fn deleted_directories_must_have_exactly_one_owner() {
     let dead = |crashes| Scenario::new(&[0, 0], crashes).dead(2);
     for new in [0, 1] {
         let both = [dead(0).undelete(0, new).purge(0), dead(0).undelete(0, new)];

@@ -301,7 +301,7 @@ fn plausible_clock_that_stays_ahead_does_not_expire_locks() {
 }
 
 #[test]
-fn lock_expiry_lags_after_downtime_until_confirmed_or_elapsed() {
+fn locks_expire_late_after_downtime_until_the_clock_is_trusted_again() {
     let ends: [fn(&mut World); 3] = [
         |world| world.has_time_service = true,
         |world| world.ask(&Op::PauseCollection(pb::PauseCollection { paused: true, trusts_clock: true })),

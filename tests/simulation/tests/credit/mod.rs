@@ -236,7 +236,7 @@ fn usage_stays_under_ceiling_with_any_number_of_writers() {
 }
 
 #[test]
-fn planted_credit_bugs_are_caught() {
+fn planted_quota_credit_bugs_are_caught() {
     for bug in [Bug::ForgetsFormerCredit, Bug::MissesSlowShards] {
         let is_caught = |seed| run(seed, Some(bug)).is_err_and(|violation| violation.starts_with("QU-1"));
         assert!((0..10 * SEEDS).any(is_caught), "{bug:?}");

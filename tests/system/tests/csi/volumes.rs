@@ -27,7 +27,7 @@ fn validation(id: &str, mode: Mode) -> pb::ValidateVolumeCapabilitiesRequest {
 }
 
 #[test]
-fn claim_gets_own_directory_quota_and_login() {
+fn volume_claim_gets_its_own_directory_quota_and_login() {
     let mut driver = Driver::start();
     let parameters =
         HashMap::from([("mode", "2770"), ("gid", "100")].map(|(key, value)| (key.into(), value.into())));

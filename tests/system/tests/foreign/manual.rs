@@ -7,7 +7,7 @@ use eggs_tests::manual::Reader;
 use eggs_tests::{TOO_LONG, reserve_port, run, scratch};
 
 #[test]
-fn cache() {
+fn commands_in_the_cache_guide_work() {
     Reader::default().follow("docs/use/cache.md");
 }
 
@@ -20,22 +20,22 @@ fn reader_with_aws() -> Reader {
 }
 
 #[test]
-fn s3() {
+fn commands_in_the_s3_guide_work() {
     reader_with_aws().follow("docs/use/s3.md");
 }
 
 #[test]
-fn s3_versions() {
+fn commands_in_the_s3_versions_guide_work() {
     reader_with_aws().follow("docs/use/s3-versions.md");
 }
 
 #[test]
-fn s3_browsers() {
+fn commands_in_the_s3_browsers_guide_work() {
     reader_with_aws().follow("docs/use/s3-browsers.md");
 }
 
 #[test]
-fn from_minio() {
+fn commands_in_the_minio_migration_guide_work() {
     let directory = scratch();
     let server = BucketServer::start(Software::Minio, directory.path());
     let mut upload = server.rclone();
@@ -52,7 +52,7 @@ fn from_minio() {
 }
 
 #[test]
-fn cloud() {
+fn commands_in_the_cloud_guide_work() {
     let directory = scratch();
     let server = BucketServer::start(Software::Minio, directory.path());
     let mut reader = Reader::default();

@@ -10,7 +10,7 @@ fn assert_file_intact(ctl: &Ctl) {
 }
 
 #[test]
-fn hosts_change_addresses_together_and_then_one_by_one() {
+fn cluster_survives_hosts_changing_addresses_together_or_one_by_one() {
     seed();
     let folder = scratch();
     let mut hosts = Hosts::start(folder.path(), HostsConfig::new(3));

@@ -61,7 +61,7 @@ fn unretained_files_are_collected_and_their_blocks_erased() {
 }
 
 #[test]
-fn versions_outlive_keep_until_noncurrent_expires() {
+fn old_object_versions_are_retained_until_the_noncurrent_period_expires() {
     let folder = scratch();
     let up = Up::start_to_collect(&folder.path().join("data"));
     runtime().block_on(async { until_level(&up.client().await, LEVEL_0_4_0).await });
@@ -152,7 +152,7 @@ fn start_to_watch(data: &std::path::Path) -> Up {
 
 /// The collector processes 512 directories of a host at a time.
 #[test]
-fn due_names_are_counted_across_all_directories() {
+fn entries_due_for_collection_are_counted_across_all_directories() {
     const DIRECTORIES: usize = 600;
     const FILES: usize = 60;
     let folder = scratch();
@@ -461,7 +461,7 @@ fn a_deleted_directory_with_snapshots_is_found_by_its_path() {
 /// The dry run and `stat` account for everything that the collector considers, not only the directory's
 /// policy.
 #[test]
-fn files_being_read_or_with_older_names_are_not_due() {
+fn files_being_read_or_retained_under_older_names_are_not_due_for_collection() {
     let folder = scratch();
     let up = Up::start_to_collect(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -494,7 +494,7 @@ fn files_being_read_or_with_older_names_are_not_due() {
 
 /// Losing an old version of one name does not hide the rest of the tree.
 #[test]
-fn past_tree_is_readable_except_for_collected_versions() {
+fn historical_tree_is_readable_except_for_collected_versions() {
     let folder = scratch();
     let up = Up::start_to_collect(&folder.path().join("data"));
     let ctl = up.ctl().with_secret(up.data().join("secret")).in_folder(folder.path());

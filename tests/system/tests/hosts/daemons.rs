@@ -85,7 +85,7 @@ async fn work(client: Client, home: String, stop: Arc<AtomicBool>) -> u64 {
 }
 
 #[test]
-fn each_daemon_is_killed_during_a_workload() {
+fn workload_survives_a_kill_of_each_daemon() {
     seed();
     let folder = scratch();
     let mut daemons = Daemons::start(folder.path());
@@ -132,7 +132,7 @@ fn done(runtime: &tokio::runtime::Runtime, client: &Client) -> usize {
 }
 
 #[test]
-fn all_daemons_are_killed_and_restart_in_any_order() {
+fn cluster_recovers_when_all_daemons_are_killed_and_restart_in_any_order() {
     let folder = scratch();
     let mut daemons = Daemons::start(folder.path());
     let ctl = daemons.ctl();

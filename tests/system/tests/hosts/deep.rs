@@ -65,7 +65,7 @@ fn local_chain(root: &Path) -> PathBuf {
 }
 
 #[test]
-fn every_command_walks_a_tree_deeper_than_paths() {
+fn every_command_handles_a_tree_deeper_than_the_path_length_limit() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();

@@ -55,7 +55,7 @@ fn wait_for_lost(up: &Up, expected: &[&str]) {
 }
 
 #[test]
-fn two_disks_vanish_while_the_cluster_runs() {
+fn files_stay_readable_when_two_disks_vanish_while_the_cluster_runs() {
     let folder = scratch();
     let source = local_tree(folder.path());
     let up = Up::start(&folder.path().join("data"));
@@ -88,7 +88,7 @@ fn two_disks_vanish_while_the_cluster_runs() {
 }
 
 #[test]
-fn two_disks_vanish_while_the_cluster_is_down_and_return() {
+fn disks_that_vanish_while_the_cluster_is_down_are_used_again_on_return() {
     let folder = scratch();
     let source = local_tree(folder.path());
     let data = folder.path().join("data");

@@ -180,7 +180,7 @@ fn interrupted_mkdir_completes_exactly_once() {
 }
 
 #[test]
-fn a_write_to_a_shard_happens_once() {
+fn retried_write_to_a_shard_is_applied_once() {
     let folder = scratch();
     let data = folder.path().join("data");
     let mut up = Up::start(&data);
@@ -207,7 +207,7 @@ fn a_write_to_a_shard_happens_once() {
 }
 
 #[test]
-fn shard_local_mkdir_happens_once() {
+fn retried_mkdir_within_one_shard_is_applied_once() {
     let folder = scratch();
     let data = folder.path().join("data");
     let mut up = Up::start(&data);

@@ -90,7 +90,7 @@ fn counter_under_a_lock_loses_no_increments() {
 }
 
 #[test]
-fn slots_shared_locks_exit_codes_and_terminals() {
+fn lock_command_supports_slots_shared_locks_exit_codes_and_terminals() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -148,7 +148,7 @@ fn dead_or_stalled_holders_lose_their_locks() {
 }
 
 #[test]
-fn outage_ends_commands_but_loses_no_locks() {
+fn outage_stops_commands_run_under_a_lock_but_loses_no_locks() {
     let folder = scratch();
     let runtime = runtime();
     let mut hosts = Hosts::start(folder.path(), HostsConfig::new(3));
@@ -212,7 +212,7 @@ fn keys_are_set_compared_watched_and_expire() {
 }
 
 #[test]
-fn fence_is_valid_only_while_its_guard_lives() {
+fn fencing_token_is_valid_only_while_its_lock_is_held() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     runtime().block_on(async {

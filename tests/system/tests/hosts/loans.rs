@@ -154,7 +154,7 @@ pub(crate) async fn lose_loan(client: &Client, lender: InodeId, borrower: InodeI
 }
 
 #[test]
-fn copies_and_changes_outlive_their_sources_and_leave_no_block() {
+fn copies_that_share_data_outlive_their_sources_and_leak_no_blocks() {
     let mut cluster = Cluster::start();
     let ctl = cluster.ctl.clone();
     cluster.put("/a/source", bytes(3 * MIB, 1));

@@ -34,7 +34,7 @@ fn wait_for_load_progress(load: &Load, what: &str) {
 }
 
 #[test]
-fn each_host_is_killed_under_load() {
+fn cluster_survives_a_kill_of_each_host_under_load() {
     seed();
     let folder = scratch();
     let mut hosts = Hosts::start(folder.path(), HostsConfig::new(3));

@@ -178,7 +178,7 @@ fn put_resumes_after_a_kill_or_interrupt() {
 }
 
 #[test]
-fn put_restarts_when_source_changed_or_pending_file_expired() {
+fn put_restarts_when_the_source_changed_or_the_unfinished_file_expired() {
     let world = ResumeFixture::start();
     let mut contents = large(2);
     fs::write(world.path("big"), &contents).unwrap();

@@ -240,7 +240,7 @@ fn losing_a_host_with_a_slow_janitor() -> Cluster {
 }
 
 #[test]
-fn hung_janitors_share_is_repaired_before_disks_are_reported_empty() {
+fn work_of_a_hung_janitor_is_taken_over_before_disks_are_reported_empty() {
     let mut cluster = losing_a_host_with_a_slow_janitor();
     until("the slow one has done a part of its share", TOO_LONG, || {
         (cluster.counters("eggs_janitor_repaired_bytes_total")[0] > 0).then_some(())

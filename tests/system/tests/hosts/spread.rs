@@ -44,7 +44,7 @@ fn wait_until_propagated(daemons: &Daemons, ctl: &Ctl, (spans, of): (u64, u64)) 
 }
 
 #[test]
-fn under_spread_spans_are_spread_after_cluster_grows() {
+fn spans_are_spread_over_more_failure_domains_after_the_cluster_grows() {
     seed();
     let folder = scratch();
     let source = folder.path().join("source");

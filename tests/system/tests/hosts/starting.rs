@@ -86,7 +86,7 @@ fn healthy_and_useful(ctl: &Ctl) {
 }
 
 #[test]
-fn units_with_recommended_settings_form_a_cluster_in_any_order() {
+fn systemd_units_with_recommended_settings_form_a_cluster_in_any_order() {
     let network = Network::new(3);
     let folder = scratch();
     let names = ["eggs1", "eggs2", "eggs3"];

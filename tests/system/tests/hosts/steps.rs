@@ -61,7 +61,7 @@ async fn call(up: &Up, requests: Vec<pb::ShardRequest>) -> Result<Vec<(u32, Answ
 }
 
 #[test]
-fn steps_are_answered_independently_and_call_limits_are_enforced() {
+fn batched_transaction_steps_are_answered_independently_and_limits_are_enforced() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let secret = Secret::load(&up.data().join("secret")).expect("the secret");

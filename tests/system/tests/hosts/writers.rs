@@ -115,7 +115,7 @@ fn code(process: &mut Process) -> Option<i32> {
 }
 
 #[test]
-fn terminated_put_leaves_no_pending_files() {
+fn terminated_put_leaves_no_unfinished_files() {
     let cluster = Cluster::start(&[]);
     let runtime = runtime();
     let client = runtime.block_on(cluster.client());
@@ -132,7 +132,7 @@ fn terminated_put_leaves_no_pending_files() {
 }
 
 #[test]
-fn terminated_recursive_put_leaves_no_pending_files() {
+fn terminated_recursive_put_leaves_no_unfinished_files() {
     let cluster = Cluster::start(&[]);
     let runtime = runtime();
     let client = runtime.block_on(cluster.client());

@@ -141,7 +141,7 @@ fn home_directory_survives_put_and_get_unchanged() {
 
 /// Only root can create devices on a host. For other users, the remaining files are still copied.
 #[test]
-fn devices_are_kept() {
+fn copies_preserve_device_nodes() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl().in_folder(folder.path());

@@ -193,7 +193,7 @@ fn client_cut_off_from_one_host_can_use_the_whole_tree() {
 }
 
 #[test]
-fn locks_and_watches_are_forwarded() {
+fn locks_and_watches_are_forwarded_when_the_leader_is_unreachable() {
     let folder = scratch();
     let cluster = Cluster::new(folder.path(), false);
     cluster.network.separate(None, cluster.leader(eggs_proto::InodeId::ROOT.shard().into()), Loss::Refused);
@@ -212,12 +212,12 @@ fn locks_and_watches_are_forwarded() {
 }
 
 #[test]
-fn two_hosts_lose_all_packets_between_them() {
+fn cluster_keeps_working_when_two_hosts_lose_all_packets_between_them() {
     hosts_are_cut(Loss::Dropped);
 }
 
 #[test]
-fn one_host_cannot_connect_to_another() {
+fn cluster_keeps_working_when_one_host_cannot_connect_to_another() {
     hosts_are_cut(Loss::Refused);
 }
 

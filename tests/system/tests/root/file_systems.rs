@@ -330,7 +330,7 @@ impl Drop for Union {
 }
 
 #[test]
-fn a_mergerfs_and_its_branch_are_one_drive() {
+fn mergerfs_mount_and_its_underlying_disk_count_as_one_drive() {
     let scratch = scratch();
     let folder = scratch.path();
     let drives =

@@ -63,7 +63,7 @@ fn saturated_links_avoid_duplicate_reads_and_slow_host_is_skipped() {
 }
 
 #[test]
-fn three_hosts_skip_a_slow_one_and_widen_the_span_later() {
+fn three_hosts_write_around_a_slow_one_and_add_the_missing_blocks_later() {
     let folder = scratch();
     let network = Arc::new(Network::new(3));
     let config = HostsConfig { network: Some(Arc::clone(&network)), ..HostsConfig::new(3) };

@@ -3,16 +3,16 @@
 use eggs_tests::manual::Reader;
 
 #[test]
-fn mount() {
+fn commands_in_the_mount_guide_work() {
     Reader::default().follow("docs/use/mount.md");
 }
 
 #[test]
-fn mount_semantics() {
+fn commands_in_the_mount_semantics_reference_work() {
     Reader::default().follow("docs/reference/mount-semantics.md");
 }
 
 #[test]
-fn chaos() {
+fn commands_in_the_chaos_guide_work() {
     Reader::default().follow("docs/use/chaos.md");
 }

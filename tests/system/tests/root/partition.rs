@@ -76,7 +76,7 @@ fn seconds() -> u64 {
 }
 
 #[test]
-fn hosts_are_killed_and_cut_off_under_a_mixed_load() {
+fn requests_are_answered_in_time_while_hosts_are_killed_and_cut_off() {
     seed();
     let network = Network::new(HOSTS);
     let network = Arc::new(network);

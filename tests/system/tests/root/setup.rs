@@ -163,7 +163,7 @@ fn disks_can_be_added_and_replaced_and_wiped_host_creates_no_cluster() {
     let site = Site::new();
     let host = site.machine("eggs1", 1);
     assert_eq!(host.init(&format!("--replicas 1 {DISKS}")), [""; 0]);
-    host.refused("eggsctl disk add /srv/0/in", "in the same directory");
+    host.refused("eggsctl disk add /srv/0/in", "one is inside the other");
     host.refused("eggsctl disk add /tmp/disk", "cannot access /tmp");
     host.refused("mkdir -m700 /srv/own && eggsctl disk add /srv/own/0", "only root may enter /srv/own");
     host.refused("echo '/dev/sdx /srv/x ext4' >> /etc/fstab && eggsctl disk add /srv/x", "is not mounted");
@@ -192,7 +192,7 @@ fn disks_can_be_added_and_replaced_and_wiped_host_creates_no_cluster() {
 }
 
 #[test]
-fn closed_up_cluster_is_reachable_from_another_machine_with_login() {
+fn closed_eggsctl_up_cluster_is_reachable_from_another_machine_with_login() {
     let site = Site::new();
     let [host, other] = [1, 2].map(|number| site.machine("m", number));
     let up = "eggsctl up -d --data /srv/up --listen 0.0.0.0:5000 --closed";

@@ -111,7 +111,7 @@ fn grants_with_the_same_path_are_revoked_by_inode() {
 
 /// RG-37.
 #[test]
-fn area_admin_can_lower_but_not_raise_daily_and_weekly() {
+fn directory_admin_can_lower_but_not_raise_daily_and_weekly_retention() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();

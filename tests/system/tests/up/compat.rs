@@ -11,7 +11,7 @@ use crate::up::together::{asked, shards};
 
 /// The policy had no effect in 0.1.0, so its owners have never seen what it would delete.
 #[test]
-fn a_stored_policy_collects_nothing_until_it_is_set_again() {
+fn retention_policy_from_0_1_0_deletes_nothing_until_it_is_set_again() {
     let scratch = scratch();
     let data = scratch.path().join("one-stopped");
     unpack_cluster("0.1.0", "one-stopped", &data);

@@ -107,7 +107,7 @@ fn get_copies_intact_files_from_directory_with_lost_files() {
 }
 
 #[test]
-fn named_symlinks_and_special_files_are_used_in_place() {
+fn symlinks_and_special_files_given_as_arguments_are_followed_and_not_replaced() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl().in_folder(folder.path());

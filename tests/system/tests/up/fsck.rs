@@ -161,7 +161,7 @@ fn subtree_of_lost_directory_is_not_counted_as_reached() {
 
 /// Directories are created, moved, exchanged and removed while fsck runs.
 #[test]
-fn a_busy_cluster_is_clean() {
+fn fsck_reports_nothing_while_directories_are_being_changed() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     runtime().block_on(async {

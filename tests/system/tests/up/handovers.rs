@@ -27,7 +27,7 @@ async fn with_secret(up: &Up) -> Client {
 
 /// The test simulates a janitor that dies after each of its steps.
 #[test]
-fn a_publish_is_finished_after_its_user_and_the_janitor_were_killed() {
+fn publish_is_finished_after_its_command_and_the_janitor_were_killed() {
     let folder = scratch();
     let data = folder.path().join("data");
     let up = Up::start_with(&data, &["--no-janitor"]);
@@ -182,7 +182,7 @@ fn rollback_restores_settings_or_reports_why_not() {
 }
 
 #[test]
-fn a_handover_gives_its_user_no_more_rights() {
+fn transferring_directory_settings_gives_the_user_no_extra_rights() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -261,7 +261,7 @@ async fn as_janitor(client: &Client, request: eggs_proto::pb::Handover) {
 }
 
 #[test]
-fn settings_survive_handover_interrupted_at_any_point() {
+fn directory_settings_survive_a_publish_interrupted_at_any_point() {
     let folder = scratch();
     let data = folder.path().join("data");
     let up = Up::start_with(&data, &["--no-janitor"]);

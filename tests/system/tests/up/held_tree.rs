@@ -59,7 +59,7 @@ fn rsync_pattern_needs_no_reads_and_chmod_by_inode_recalls_delegation() {
 }
 
 #[test]
-fn purge_spares_small_file_just_opened_from_memory() {
+fn purge_spares_small_file_just_opened_from_the_client_cache() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let running = runtime();

@@ -163,7 +163,7 @@ fn check(change: Change, up: &Up, running: &Runtime, other: &Client) {
 }
 
 #[test]
-fn a_late_queue_undoes_nothing_and_stops_at_its_first_failure() {
+fn changes_queued_past_lease_expiry_undo_nothing_and_stop_at_the_first_failure() {
     use Change::{
         Acl, Chmod, Create, CreateInRemoved, Link, LinkAndUnlink, Move, Rename, Rmdir, Touch, Undisturbed,
         Unlink,

@@ -15,7 +15,7 @@ async fn answers(client: &Client, directory: InodeId, top: InodeId) -> (Option<S
 }
 
 #[test]
-fn a_lineage_follows_its_directory() {
+fn ancestors_of_a_directory_are_found_after_it_moves() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();

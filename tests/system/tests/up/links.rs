@@ -84,7 +84,7 @@ fn links_are_added_and_removed_and_last_purge_frees_all_blocks() {
 }
 
 #[test]
-fn old_versions_of_a_living_file_are_purged() {
+fn old_versions_of_a_file_that_still_exists_are_purged() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = prepare(&up);
@@ -116,7 +116,7 @@ fn old_versions_of_a_living_file_are_purged() {
 }
 
 #[test]
-fn policies_and_snapshots_of_any_name_keep_old_versions() {
+fn policies_and_snapshots_covering_any_hard_link_keep_old_versions() {
     let folder = scratch();
     let up = Up::start_to_collect(&folder.path().join("data"));
     let ctl = prepare(&up);

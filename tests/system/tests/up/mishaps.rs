@@ -148,7 +148,7 @@ fn newer_backups_and_their_blocks_are_kept_until_discarded() {
 }
 
 #[test]
-fn blocks_of_discarded_timeline_are_erased() {
+fn blocks_written_after_the_restored_backup_are_erased_once_discarded() {
     const FILES: u64 = 5;
     let folder = scratch();
     let data = folder.path().join("data");

@@ -139,7 +139,7 @@ fn tree_copies_skip_placeholder_and_keep_earlier_copy() {
 }
 
 #[test]
-fn purging_buried_file_keeps_history_complete() {
+fn purging_a_file_stored_directly_as_deleted_keeps_history_complete() {
     with_cluster(async |up, client, directory| {
         let kept = write_new(&directory, "kept", b"1").await;
         let then = client.now();
@@ -153,7 +153,7 @@ fn purging_buried_file_keeps_history_complete() {
 }
 
 #[test]
-fn empty_writer_can_be_buried_and_undeleted() {
+fn empty_unfinished_file_can_be_stored_as_deleted_and_then_undeleted() {
     with_cluster(async |up, _, directory| {
         let mut writer = directory.create("f", &CreateOptions::default()).await.unwrap();
         let death = writer.bury("f".into()).await.unwrap();

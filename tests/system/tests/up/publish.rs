@@ -251,7 +251,7 @@ fn policies_stay_with_their_paths() {
 }
 
 #[test]
-fn no_policy_is_set_through_a_link() {
+fn publish_sets_no_policy_through_a_symlink() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();

@@ -196,7 +196,7 @@ fn client_notices_freed_quota_immediately() {
 }
 
 #[test]
-fn writers_on_several_clients_stop_within_30_seconds() {
+fn writers_on_several_clients_stop_within_30_seconds_of_reaching_the_quota() {
     const LIMIT: u64 = 16 << 20;
     let folder = scratch();
     let (up, ctl) = limited(folder.path(), &format!("--bytes {LIMIT}"));

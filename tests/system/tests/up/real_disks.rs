@@ -41,7 +41,7 @@ fn id_at(up: &Up, path: &Path) -> String {
 }
 
 #[test]
-fn named_disks_are_remembered_followed_and_replaced() {
+fn disks_given_by_path_are_remembered_and_can_be_moved_or_replaced() {
     let folder = scratch();
     let folder = folder.path();
     let contents = bytes(300_000, 1);

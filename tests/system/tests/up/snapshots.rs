@@ -84,7 +84,7 @@ fn remove_snapshots(ctl: &Ctl) {
 }
 
 #[test]
-fn purge_keeps_path_to_snapshot() {
+fn purge_keeps_ancestor_path_of_a_snapshotted_directory() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -113,7 +113,7 @@ fn purge_keeps_path_to_snapshot() {
 }
 
 #[test]
-fn janitor_keeps_path_to_snapshot() {
+fn janitor_keeps_ancestor_path_of_a_snapshotted_directory() {
     let folder = scratch();
     let up = Up::start_to_collect(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -212,7 +212,7 @@ fn snapshot_name_never_resolves_to_unrelated_directory() {
 }
 
 #[test]
-fn janitor_counts_path_to_snapshot_as_pinned() {
+fn janitor_counts_former_path_of_a_snapshotted_directory_as_kept_by_the_snapshot() {
     let folder = scratch();
     let up = Up::start_to_collect_after(&folder.path().join("data"), 2);
     let ctl = up.ctl();

@@ -189,7 +189,7 @@ fn the_cost_of_du_and_diff_does_not_grow_with_the_tree() {
 }
 
 #[test]
-fn every_name_of_a_linked_file_follows_its_changes() {
+fn totals_under_every_hard_link_reflect_changes_to_the_file() {
     let folder = scratch();
     let runtime = runtime();
     let up = Up::start(&folder.path().join("data"));
@@ -309,7 +309,7 @@ fn stored_totals_include_all_changes_up_to_their_timestamp() {
 /// A child that arrives after the census is counted with zero bytes until the janitor updates it, and the
 /// census does not know that this update is pending.
 #[test]
-fn entry_added_after_census_is_counted_with_its_size() {
+fn entry_added_after_totals_were_read_is_counted_with_its_size() {
     let folder = scratch();
     let up = Up::start_with(folder.path(), &["--no-janitor"]);
     let ctl = up.ctl();

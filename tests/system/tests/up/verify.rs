@@ -204,7 +204,7 @@ fn checksums_match_other_tools() {
 }
 
 #[test]
-fn why_reports_fetched_and_rebuilt_blocks() {
+fn why_command_reports_fetched_and_rebuilt_blocks() {
     let folder = scratch();
     let up = Up::start_with(&folder.path().join("data"), &["--disks", "6"]);
     let ctl = up.ctl();
@@ -240,7 +240,7 @@ fn why_reports_fetched_and_rebuilt_blocks() {
 }
 
 #[test]
-fn why_explains_failed_read_up_to_the_failure() {
+fn why_command_explains_failed_read_up_to_the_failure() {
     let folder = scratch();
     let up = Up::start_with(&folder.path().join("data"), &["--disks", "6"]);
     let ctl = up.ctl();
@@ -291,7 +291,7 @@ fn restripe_completes_despite_deleted_entries() {
 }
 
 #[test]
-fn policies_are_set_as_they_are_printed() {
+fn policy_set_accepts_the_syntax_in_which_policies_are_printed() {
     let folder = scratch();
     let up = Up::start_with(&folder.path().join("data"), &["--disks", "6"]);
     let ctl = up.ctl();

@@ -51,7 +51,7 @@ fn host_can_be_downgraded_under_load() {
 }
 
 #[test]
-fn mixed_0_2_0_and_current_hosts_use_highest_common_level() {
+fn mixed_0_2_0_and_current_hosts_use_highest_common_feature_level() {
     let between = old_programs("0.2.0");
     with_release("0.1.0", |network, old, folder| {
         let runtime = runtime();

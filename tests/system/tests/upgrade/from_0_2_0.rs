@@ -52,7 +52,7 @@ fn hosts_are_upgraded_one_by_one_under_load() {
 }
 
 #[test]
-fn old_block_services_and_clients_work_after_level_switch() {
+fn old_block_services_and_clients_work_after_the_feature_level_is_raised() {
     with_release("0.2.0", |network, old, folder| {
         let (runtime, (mut hosts, _)) = (runtime(), create_closed(folder, network, old));
         for host in 0..HOSTS {

@@ -92,7 +92,7 @@ fn hash_of(host: &TestReplicas, group: u16) -> StateHash {
 }
 
 #[test]
-fn turn_syncs_once_for_all_groups_and_never_when_idle() {
+fn log_is_synced_once_for_all_groups_and_never_when_idle() {
     let mut host = new();
     let before = host.log().syncs();
     let waiting: Vec<_> = (0..GROUPS).map(|group| propose(&mut host, group, "a=1".into(), 1)).collect();
@@ -424,7 +424,7 @@ fn settle_with_jobs(host: &mut TestReplicas) -> Vec<Bytes> {
 }
 
 #[test]
-fn other_groups_progress_while_a_job_applies_a_long_run() {
+fn other_groups_progress_while_one_applies_large_entries_in_the_background() {
     let mut host = new();
     host.use_jobs(100);
     let long = format!("={}", "x".repeat(200));
@@ -445,7 +445,7 @@ fn other_groups_progress_while_a_job_applies_a_long_run() {
 }
 
 #[test]
-fn busy_turn_waits_for_short_runs_but_not_for_long_ones() {
+fn busy_host_waits_for_small_apply_jobs_but_not_for_large_ones() {
     static CROWDS: Mutex<Vec<usize>> = Mutex::new(Vec::new());
     let mut host = new();
     host.use_jobs(100);

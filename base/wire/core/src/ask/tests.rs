@@ -223,7 +223,7 @@ fn overloaded_leader_extends_the_timeout() {
 }
 
 #[test]
-fn hints_are_followed_and_remembered() {
+fn leader_hints_are_followed_and_remembered() {
     let world = world(&[
         ("a:1", MockReplicaBehavior::Names(Some("c:1"))),
         ("b:1", MockReplicaBehavior::Names(Some("c:1"))),
@@ -311,7 +311,7 @@ fn error_prefers_the_unreachable_replica() {
 }
 
 #[test]
-fn blanket_refusal_is_final_only_if_all_replicas_refuse() {
+fn replica_specific_rejection_is_final_only_if_all_replicas_reject() {
     let refuses = ("a:1", MockReplicaBehavior::Refuses);
     let answers = ("b:1", MockReplicaBehavior::Answers(7));
     for strategy in

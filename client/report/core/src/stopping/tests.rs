@@ -92,7 +92,7 @@ fn lost_disk_blocks_stopping_other_hosts_until_rebuilt() {
 }
 
 #[test]
-fn unachievable_redundancy_is_not_an_obstacle() {
+fn redundancy_that_cluster_cannot_reach_does_not_block_stopping_a_host() {
     let mut map = with_spans(healthy(), 5);
     map.block_services.truncate(4);
     for place in &mut map.groups {
@@ -150,7 +150,7 @@ fn ready_host_is_unaffected_by_other_hosts_failures() {
 }
 
 #[test]
-fn wait_for_exposed_files_times_out_only_when_stalled() {
+fn wait_for_files_at_risk_times_out_only_when_repair_stalls() {
     let mut readiness = Readiness::new("c");
     let mut is_ready = |spans, now| readiness.step(Some(&with_spans(healthy(), spans)), now).is_none();
     assert!(!is_ready(5, SECOND));

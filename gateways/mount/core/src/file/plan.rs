@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn steps_are_bounded_and_cover_the_file() {
+    fn upload_steps_have_a_limited_size_and_cover_the_whole_file() {
         let stage = Origin::Stage(StageId(1));
         let long = 3 * WINDOW_BYTES;
         let parts = vec![

@@ -216,7 +216,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn just_before_returns_the_immediate_predecessor() {
+    fn prefetch_cursor_sorts_immediately_before_the_wanted_name() {
         let longest = [b"ab".as_slice(), &[u8::MAX; NAME_BYTES_MAX - 2]].concat();
         for (name, other) in [("b", "a\u{10ffff}"), ("ac", "ab\u{10ffff}"), ("a\u{1}", "a"), ("b0", "b")] {
             let before = just_before(&Bytes::from(name));

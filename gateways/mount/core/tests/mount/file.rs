@@ -788,7 +788,7 @@ fn random_schedules_match_the_model() {
 }
 
 #[test]
-fn the_checks_find_planted_bugs() {
+fn model_checks_detect_deliberately_injected_bugs() {
     for bug in [Bug::IgnoresExpected, Bug::OneStage, Bug::SaysPublished] {
         let finds = |seed| std::panic::catch_unwind(|| run(seed, Some(bug))).is_err();
         assert!((0..1_000).any(finds), "{bug:?}");

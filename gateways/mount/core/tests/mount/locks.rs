@@ -128,7 +128,7 @@ fn waiting_remote_host_has_priority_over_local_waiters() {
 }
 
 #[test]
-fn lock_applies_to_a_second_node_which_is_refreshed() {
+fn lock_covers_a_second_node_of_the_same_file_and_refreshes_that_node() {
     let mut host = Host { node: 1, ..holding() };
     assert_eq!(host.ask(2, Try, ALL), Some(Err(Errno::AGAIN)));
     host.step(Event::Released(HandleId(1)));

@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn matches_a_plain_buffer_and_leaves_earlier_reads_unchanged() {
+    fn staged_bytes_match_a_plain_buffer_and_writes_leave_earlier_reads_unchanged() {
         const START: u64 = 77;
         let sizes = [1, 4096, JOINED_BYTES_MAX - 1, JOINED_BYTES_MAX, 3 * JOINED_BYTES_MAX];
         let mut memory = Memory::default();

@@ -31,7 +31,7 @@ fn put(rules: &[BucketLifecycleRule]) -> Configuration {
 }
 
 #[test]
-fn directory_gets_the_shortest_time_of_all_covering_rules() {
+fn directory_gets_the_shortest_expiry_of_all_matching_rules() {
     let disabled = BucketLifecycleRule { is_disabled: true, ..expire("off", "a", 1) };
     let rules = put(&[expire("a", "a/", 60), expire("all", "", 30), expire("b", "a/b/", 2), disabled]);
     assert_eq!(rules.policies(), expiring(&[("", 30 * DAY_NS), ("a/", 30 * DAY_NS), ("a/b/", 2 * DAY_NS)]));

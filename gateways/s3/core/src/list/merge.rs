@@ -64,7 +64,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn each_key_is_returned_once_complete_or_as_the_cut(
+        fn merged_pages_return_each_key_once_and_only_the_last_may_be_incomplete(
             maps in prop::collection::vec(prop::collection::btree_set((0..NAMES.len(), 0..4), 0..12), 1..4),
             limit in 1..6usize,
         ) {

@@ -63,7 +63,7 @@ impl Shard {
 }
 
 #[test]
-fn borrower_is_inaccessible_until_lenders_are_checked() {
+fn file_with_shared_data_is_inaccessible_until_its_sources_are_checked() {
     let mut shard = Shard::raised();
     let top = shard.mkdir(1, ROOT, "top");
     let outside = shard.put(ROOT, "outside", b"abc");
@@ -93,7 +93,7 @@ fn borrower_is_inaccessible_until_lenders_are_checked() {
 }
 
 #[test]
-fn borrower_marked_by_older_release_stays_accessible_and_is_reported() {
+fn file_with_shared_data_unchecked_by_older_release_stays_accessible_and_is_reported() {
     let mut shard = Shard::at_level(eggs_proto::limits::LEVEL_AREAS);
     let top = shard.mkdir(1, ROOT, "top");
     let outside = shard.put(ROOT, "outside", b"abc");
@@ -106,7 +106,7 @@ fn borrower_marked_by_older_release_stays_accessible_and_is_reported() {
 }
 
 #[test]
-fn file_leaves_area_when_its_last_link_there_is_removed() {
+fn file_leaves_access_area_when_its_last_link_there_is_removed() {
     let mut shard = Shard::raised();
     let top = shard.mkdir(1, ROOT, "top");
     let first = shard.put(ROOT, "a", b"first");

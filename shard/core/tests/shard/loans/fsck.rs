@@ -22,7 +22,7 @@ fn sample() -> (Shard, [InodeId; 3]) {
 }
 
 #[test]
-fn golden_rows() {
+fn shared_data_row_encoding_is_stable() {
     let (mut shard, [first, ..]) = sample();
     shard.make_plain(first.0, b"x");
     let file = eden(shard.ok(start(ROOT, None)));
@@ -32,7 +32,7 @@ fn golden_rows() {
 }
 
 #[test]
-fn fsck_finds_damaged_pieces_and_loans() {
+fn fsck_finds_damaged_shared_ranges_and_references() {
     let (shard, [first, second, third]) = sample();
     let file = |file, change: &dyn Fn(&mut pb::FileRow)| {
         let mut row = schema::get(&shard.table, &schema::file_key(file)).unwrap().unwrap();
@@ -76,7 +76,7 @@ fn fsck_finds_damaged_pieces_and_loans() {
 }
 
 #[test]
-fn lend_recreates_only_the_lost_loan() {
+fn sharing_again_recreates_only_the_lost_reference() {
     let (mut shard, [first, second, third]) = sample();
     shard.corrupt_row(schema::loan_key(first, second), None);
     shard.batch(vec![lend(first.0, second.0), lend(first.0, third.0), lend(first.0, first.0)]);

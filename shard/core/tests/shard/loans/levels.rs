@@ -16,7 +16,7 @@ fn policies(shard: &Shard, path: &[&'static str]) -> pb::Policies {
 }
 
 #[test]
-fn old_clients_never_get_own_spans_of_composed_file() {
+fn old_clients_never_get_incomplete_spans_of_a_file_with_shared_data() {
     let mut shard = Shard::raised();
     let file = shard.compose("f", b"ab", &[piece(0, 1, b"b"), piece(0, 0, b"a")]);
     let walked = shard.walk(&pb::Walk { start: file, want_spans: true, ..Default::default() }).unwrap();
@@ -81,7 +81,7 @@ fn hole_count_requires_level_and_never_covers_all_data() {
 }
 
 #[test]
-fn only_new_clusters_share_from_the_start() {
+fn data_sharing_is_on_by_default_only_in_new_clusters() {
     let shares = |keep_ns, levels: &[u32]| {
         let mut shard = Shard::default();
         for &level in levels {

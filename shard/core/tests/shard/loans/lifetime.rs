@@ -24,7 +24,7 @@ fn collect(shard: &mut Shard, name: &str) -> [u64; 4] {
 }
 
 #[test]
-fn nameless_lender_is_repairable_and_purged_with_last_loan() {
+fn deleted_file_with_shared_data_is_repairable_and_purged_with_its_last_reference() {
     let mut shard = Shard::raised();
     let file = shard.put_blocks("f", 1000);
     shard.compose("a", b"own", &[piece(file, 0, b"x")]);
@@ -57,7 +57,7 @@ fn nameless_lender_is_repairable_and_purged_with_last_loan() {
 }
 
 #[test]
-fn long_loan_chain_is_purged_over_several_commands() {
+fn long_chain_of_files_sharing_data_is_purged_over_several_commands() {
     let mut shard = Shard::raised();
     let first = shard.put(ROOT, "f", b"x");
     (0..1100).fold(first, |before, _| shard.compose("f", b"", &[piece(before, 0, b"x")]));
@@ -71,7 +71,7 @@ fn long_loan_chain_is_purged_over_several_commands() {
 }
 
 #[test]
-fn ended_loan_becomes_garbage() {
+fn unneeded_reference_to_shared_data_becomes_garbage() {
     let mut shard = Shard::raised();
     let [purged, swapped] = ["a", "b"].map(|name| shard.borrow_far(name, far(1)));
     let [unused, abandoned, expired] = [(); 3].map(|()| {
@@ -115,7 +115,7 @@ fn ended_loan_becomes_garbage() {
 }
 
 #[test]
-fn recovered_shard_keeps_purged_files_until_loans_are_rebuilt() {
+fn recovered_shard_keeps_purged_files_until_shared_data_references_are_rebuilt() {
     let mut shard = Shard::raised();
     let [lent, other] = ["a", "b"].map(|name| shard.put(ROOT, name, b"x"));
     let op = Some(pb::WriteOp { op: Some(Op::SkipNumbers(pb::SkipNumbers::default())) });

@@ -5,7 +5,7 @@ use eggs_proto::limits::{LENDERS_MAX, PIECES_MAX, WRITE_PIECES_MAX};
 use super::*;
 
 #[test]
-fn file_combines_borrowed_own_and_zero_pieces() {
+fn file_combines_shared_own_and_zero_ranges() {
     let mut shard = Shard::raised();
     let base = shard.put(ROOT, "f", b"hello world");
     let file =
@@ -18,7 +18,7 @@ fn file_combines_borrowed_own_and_zero_pieces() {
 }
 
 #[test]
-fn link_certifies_span_that_pieces_refer_to() {
+fn publishing_certifies_the_span_that_the_ranges_of_a_file_refer_to() {
     let mut shard = Shard::raised();
     let file = eden(shard.ok(start(ROOT, Some(blocks_span(0, 4, crc(b"abcd"), 4, 2)))));
     let pieces = new_pieces(&[zeros(1), piece(0, 0, b"abcd")], &[]);
@@ -39,7 +39,7 @@ fn link_certifies_span_that_pieces_refer_to() {
 }
 
 #[test]
-fn parked_file_is_kept_for_writer_and_then_borrowers() {
+fn unnamed_file_is_kept_for_its_writer_and_then_for_files_sharing_its_data() {
     let parking = |shard: &mut Shard| {
         let file = eden(shard.ok(start(ROOT, Some(inline_span(0, b"abcd")))));
         let Op::LinkEden(op) = publish(&file, None, "", 4, crc(b"abcd")) else { unreachable!() };
@@ -63,7 +63,7 @@ fn parked_file_is_kept_for_writer_and_then_borrowers() {
 }
 
 #[test]
-fn pieces_are_packed_into_rows_and_read_in_pages() {
+fn shared_ranges_are_packed_into_rows_and_read_in_pages() {
     let mut shard = Shard::raised();
     let file = eden(shard.ok(start(ROOT, None)));
     let pieces: Vec<_> = (0..300).map(|depth| pb::Piece { depth, ..zeros(2) }).collect();
@@ -85,7 +85,7 @@ fn pieces_are_packed_into_rows_and_read_in_pages() {
 }
 
 #[test]
-fn invalid_pieces_are_refused() {
+fn invalid_shared_ranges_are_refused() {
     let mut shard = Shard::raised();
     let base = shard.put(ROOT, "f", b"abc");
     let writing = eden(shard.ok(start(ROOT, Some(inline_span(0, b"a")))));
@@ -118,7 +118,7 @@ fn invalid_pieces_are_refused() {
 }
 
 #[test]
-fn remote_piece_needs_listed_lender_and_receipt() {
+fn range_shared_from_another_shard_needs_a_declared_source_and_its_receipt() {
     let mut shard = Shard::raised();
     let file = eden(shard.ok(start(ROOT, None)));
     let good = || pb::Receipt { lender: far(1), borrower: file.file, size: 2, areas: Vec::new() };
@@ -137,7 +137,7 @@ fn remote_piece_needs_listed_lender_and_receipt() {
 }
 
 #[test]
-fn pieces_and_lenders_are_bounded() {
+fn file_may_share_data_with_a_limited_number_of_files() {
     let mut shard = Shard::raised();
     let file = eden(shard.ok(start(ROOT, None)));
     shard.ok(extend(&file, &(0..LENDERS_MAX as u64).map(far).collect::<Vec<_>>(), None));
@@ -159,7 +159,7 @@ fn pieces_and_lenders_are_bounded() {
 }
 
 #[test]
-fn swap_contents_refuses_pieces_and_accepts_many_spans() {
+fn replacement_contents_may_have_many_spans_but_no_shared_ranges() {
     let mut shard = Shard::raised();
     let file = shard.compose("f", b"", &[zeros(1500)]);
     let cycle = eden(shard.ok(start(file, Some(zeros_span(0, 1500)))));
@@ -181,7 +181,7 @@ fn swap_contents_refuses_pieces_and_accepts_many_spans() {
 }
 
 #[test]
-fn marked_files_are_listed_until_they_are_plain_or_unmarked() {
+fn files_marked_for_restriping_are_listed_until_rewritten_or_unmarked() {
     let mut shard = Shard::raised();
     let old = shard.compose("f", b"", &[zeros(1)]);
     let new = shard.compose("f", b"", &[piece(old, 0, &[0])]);
@@ -199,7 +199,7 @@ fn marked_files_are_listed_until_they_are_plain_or_unmarked() {
 }
 
 #[test]
-fn only_one_append_inherits_grows_from() {
+fn only_one_append_to_a_version_is_recorded_as_its_continuation() {
     let mut shard = Shard::raised();
     let append = |shard: &mut Shard, name, expected, bytes| {
         let put = pb::PutSmall { expected, appends: true, ..small(name, bytes, &[]) };

@@ -78,7 +78,7 @@ fn archived(shard: &Shard) -> [usize; 3] {
 }
 
 #[test]
-fn changes_are_kept_for_grace_period_then_only_for_snapshots() {
+fn attribute_history_is_kept_for_grace_period_then_only_for_snapshots() {
     for is_directory in [false, true] {
         let mut shard = Shard::raised();
         let inode = if is_directory { shard.mkdir(1, ROOT, "d") } else { shard.put(ROOT, "f", b"1") };

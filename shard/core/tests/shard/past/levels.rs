@@ -151,7 +151,7 @@ fn required_new_features_are_refused_below_their_level() {
 }
 
 #[test]
-fn a_group_is_raised_once_when_the_cluster_has_switched() {
+fn shard_feature_level_is_raised_once_after_the_cluster_is_upgraded() {
     let mut shard = Shard::default();
     let due = |shard: &Shard, cluster: &Cluster| level::due(&shard.table, cluster).unwrap().is_some();
     assert!(!due(&shard, &Cluster::default()), "no map yet");

@@ -134,7 +134,7 @@ fn locked_placeholder_is_visible_only_after_exchange() {
 
 /// GC-3
 #[test]
-fn collected_version_is_still_reported_after_placeholder_is_removed() {
+fn collected_version_is_reported_as_collected_after_placeholder_is_removed() {
     let mut shard = Shard::raised();
     let target = shard.put(ROOT, "f", b"1");
     let then = shard.now;
@@ -163,7 +163,7 @@ fn placeholder_that_replaces_a_file_is_a_version() {
 }
 
 #[test]
-fn fsck_finds_thinned_placeholder() {
+fn fsck_finds_placeholder_flagged_as_having_collected_versions() {
     let mut shard = Shard::raised();
     let target = shard.put(ROOT, "f", b"1");
     let row = pb::EdgeRow { target, placeholder: true, thinned: true, size: Some(1), ..Default::default() };

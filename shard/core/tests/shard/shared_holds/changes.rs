@@ -189,7 +189,7 @@ proptest! {
     /// The commands of a round are all prepared before the first is applied.
     #[test]
     #[ignore = "in the full suite"]
-    fn nothing_changes_under_a_hold(rounds in prop::collection::vec(prop::collection::vec(generated_ops(), 1..4), 1..12)) {
+    fn directory_never_changes_under_a_read_delegation(rounds in prop::collection::vec(prop::collection::vec(generated_ops(), 1..4), 1..12)) {
         let (mut leader, one, other) = Leader::new();
         for (directory, name) in [(ROOT, "c"), (one, "a"), (one, "b"), (one, "b"), (other, "a")] {
             leader.shard.put(directory, name, b"");

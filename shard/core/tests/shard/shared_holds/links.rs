@@ -38,7 +38,7 @@ pub(super) fn link_and_unlink(
 }
 
 #[test]
-fn linked_file_change_recalls_its_only_name_even_from_writer() {
+fn change_to_a_linked_file_recalls_even_the_writers_own_read_delegation() {
     for index in 0..6 {
         let (mut leader, one, other) = Leader::new();
         let (file, made) = link_and_unlink(&mut leader, one, "object");
@@ -59,7 +59,7 @@ fn linked_file_change_recalls_its_only_name_even_from_writer() {
 }
 
 #[test]
-fn the_janitor_recalls_a_link_only_if_it_changes_its_home() {
+fn janitor_recalls_read_delegation_only_if_it_changes_the_directory_of_a_link() {
     let (mut leader, one, other) = Leader::new();
     let (_, made) = link_and_unlink(&mut leader, one, "object");
     let reader = leader.reader();
@@ -73,7 +73,7 @@ fn the_janitor_recalls_a_link_only_if_it_changes_its_home() {
 }
 
 #[test]
-fn link_has_no_home_while_change_to_its_file_is_in_flight() {
+fn link_is_not_covered_by_a_read_delegation_while_its_file_is_being_changed() {
     let (mut leader, one, other) = Leader::new();
     leader.reader();
     let file = leader.shard.put(one, "first", b"");

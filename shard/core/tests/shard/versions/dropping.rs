@@ -89,7 +89,7 @@ fn writer_with_stale_view_is_refused() {
 }
 
 #[test]
-fn a_writer_does_not_rely_on_a_dropped_marker() {
+fn request_based_on_an_already_dropped_delete_marker_is_refused() {
     let (mut shard, [_, second, marked]) = deleted();
     shard.ok(marker(ROOT, "a"));
     let top = dead(&shard, ROOT).pop().unwrap();

@@ -301,12 +301,12 @@ fn three_hosts_survive_wrong_clocks() {
 }
 
 #[test]
-fn one_host_survives_copies() {
+fn one_host_survives_a_cloned_cluster_and_rolled_back_shards() {
     survives(1, &COPIES);
 }
 
 #[test]
-fn three_hosts_survive_copies() {
+fn three_hosts_survive_a_cloned_cluster_and_rolled_back_shards() {
     survives(3, &COPIES);
 }
 

@@ -125,7 +125,7 @@ fn check_column(destroyer: Destroyer, lowered_blocks: usize, lower: impl Fn(&Ctl
 }
 
 #[test]
-fn restripe_keeps_parity_of_needed_files() {
+fn restripe_does_not_lower_the_parity_of_retained_versions() {
     check_column(Destroyer::Restripe, 1, |ctl, spared| {
         drop(ctl.run(["policy", "set", "/lowers", "span=64M:mirror1"]).code(0));
         let said = ctl.run(["restripe", "/lowers", "--wait"]).code(0).stderr;
@@ -141,7 +141,7 @@ fn restripe_keeps_parity_of_needed_files() {
 }
 
 #[test]
-fn tiering_keeps_needed_files_on_disks() {
+fn tiering_keeps_retained_versions_on_local_disks() {
     check_column(Destroyer::Tiering, 0, |ctl, spared| {
         ctl.ok("policy set /lowers local=1s");
         for need in spared.keys() {

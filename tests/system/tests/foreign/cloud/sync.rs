@@ -122,7 +122,7 @@ fn sync_handles_paginated_and_stale_listings_without_deleting_files() {
 }
 
 #[test]
-fn unpublished_files_do_not_create_or_modify_objects() {
+fn sync_of_unfinished_files_does_not_create_or_modify_objects() {
     let cloud = Cloud::start(Software::Garage);
     let (up, ctl) = cloud.up_with(&[], &[]);
     write(&cloud.path("tree/again"), "earlier");

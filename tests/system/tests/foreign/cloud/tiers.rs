@@ -194,7 +194,7 @@ fn draining_the_last_bucket_brings_every_span_back() {
 
 /// TI-1.
 #[test]
-fn kill_between_upload_and_proof_loses_no_data() {
+fn kill_between_upload_and_its_confirmation_loses_no_data() {
     let cloud = Cloud::start(Software::Garage);
     let ((up, ctl), contents) = (cloud.up(), bytes(3 * MIB, 1));
     ctl.ok("mkdir /a");

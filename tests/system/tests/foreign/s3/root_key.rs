@@ -6,7 +6,7 @@ use std::process::Command;
 use eggs_tests::{Process, TOO_LONG, Up, files_below, reserve_port, run, scratch};
 
 #[test]
-fn up_accepts_only_the_key_from_its_latest_start() {
+fn eggsctl_up_accepts_only_the_root_key_from_its_latest_start() {
     let folder = scratch();
     let address = reserve_port();
     let data = folder.path().join("data");

@@ -47,7 +47,7 @@ fn lifecycle_rules_map_to_policies() {
 }
 
 #[test]
-fn objects_are_files() {
+fn objects_and_files_in_a_mount_show_the_same_data() {
     let cluster = Cluster::start();
     let mount = MountedDirectory::start_by(&cluster.ctl, &cluster.path("mount"), "/", &[]);
     passes(cluster.pytest().args(["files.py", "replacements.py", "object_lock.py"].map(beside)));

@@ -69,7 +69,7 @@ impl Cluster {
 }
 
 #[test]
-fn janitors_share_erasing_and_spare_blocks_of_a_held_backup() {
+fn janitors_share_erasing_but_keep_blocks_that_a_retained_backup_needs() {
     let folder = scratch();
     let mut cluster = Cluster::start(Daemons::start(&folder.path().join("cluster")));
     let ctl = cluster.daemons.ctl().with_secret(cluster.daemons.secret());

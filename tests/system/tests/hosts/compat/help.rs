@@ -108,7 +108,7 @@ fn figures(default: &str) -> String {
 }
 
 #[test]
-fn facts_do_not_depend_on_the_wording() {
+fn options_parsed_from_help_text_do_not_depend_on_its_wording() {
     let help = "Does it\n\nUsage: x y [OPTIONS] --data <DIR> <PATH>\n\nCommands:\n  ls    List [alias: list]\n  long  Words that\n        go on\n\n\
                 Arguments:\n  <PATH>\n          What\n\nOptions:\n      --data <DIR>\n          Where [default: 8 in a new\n          directory, else none] [env: D=]\n\n\
                 \x20 -r, --recursive\n          All\n          \n          [alias: -R]\n\n      --color <WHEN>\n          When\n\n          Possible values:\n          \

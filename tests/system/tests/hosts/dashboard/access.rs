@@ -167,7 +167,7 @@ fn cross_site_requests_are_rejected() {
 }
 
 #[test]
-fn open_cluster_requires_a_link_only_for_actions_that_need_the_secret() {
+fn open_cluster_requires_a_login_link_only_for_actions_that_need_the_secret() {
     let folder = scratch();
     let daemons = Daemons::start(folder.path());
     let anybody = Browser::at(format!("http://{}", daemons.shuckle()));

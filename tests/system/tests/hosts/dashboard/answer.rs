@@ -15,7 +15,7 @@ fn problem<'a>(answer: &'a Value, kind: &str) -> Option<&'a Value> {
 }
 
 #[test]
-fn a_lost_disk_has_a_card_whose_button_repairs_it() {
+fn lost_disk_is_shown_with_a_button_that_starts_its_repair() {
     let folder = scratch();
     let up = Up::start_with(&folder.path().join("data"), &["--disks", "7"]);
     let browser = Browser::logged_in(&up.ctl(), "");

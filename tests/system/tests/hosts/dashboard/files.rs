@@ -194,7 +194,7 @@ fn a_name_is_restored_to_its_path_after_its_directory_was_moved() {
 }
 
 #[test]
-fn space_shows_history_and_quotas_and_history_names_the_user() {
+fn space_view_shows_history_and_quotas_and_changes_show_their_author() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ann = Browser::logged_in(&user(&up.ctl(), folder.path(), "ann", "admin"), "");

@@ -80,7 +80,7 @@ fn opens_only_with_its_password(maker: &Ctl, open: &Link) {
 
 /// DB-5. The cluster runs as another user, so the link's holder is unauthenticated, as on another machine.
 #[test]
-fn a_link_shows_its_tree_and_nothing_else() {
+fn share_link_exposes_only_its_own_tree() {
     let owner = OtherUser::new();
     let mut up = Up::start_by(&owner);
     let folder = scratch();

@@ -42,7 +42,7 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 #[test]
-fn a_member_sorts_moves_finds_and_zips() {
+fn member_can_sort_move_search_and_zip_files() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     up.ctl().ok("mkdir -p /lab/x /lab/y /lab/other/report");

@@ -7,7 +7,7 @@ use eggs_tests::{Vandal, bytes, rounds, until};
 use super::{Cluster, LIMIT, MIB, lose_loan};
 
 #[test]
-fn fsck_restores_missing_loans_and_releases_stale_ones() {
+fn fsck_restores_missing_shared_data_references_and_releases_stale_ones() {
     let mut cluster = Cluster::start();
     let ctl = cluster.ctl.clone();
     cluster.put("/a/source", bytes(2 * MIB, 1));
@@ -33,7 +33,7 @@ fn fsck_restores_missing_loans_and_releases_stale_ones() {
 }
 
 #[test]
-fn fsck_ignores_loans_that_change_during_the_check() {
+fn fsck_ignores_shared_data_references_that_change_during_the_check() {
     let mut cluster = Cluster::start();
     let ctl = cluster.ctl.clone();
     // fsck checks the shards in order, so it reaches these directories at different times.

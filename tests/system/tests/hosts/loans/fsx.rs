@@ -32,7 +32,7 @@ fsync = 8
 ";
 
 #[test]
-fn a_file_is_changed_at_random_while_the_janitor_works() {
+fn file_stays_correct_under_random_changes_while_the_janitor_works() {
     let cluster = Cluster::start();
     let ctl = &cluster.ctl;
     let folder = cluster.folder.path();

@@ -124,7 +124,7 @@ fn grant_covers_existing_files_history_links_and_shared_data() {
 }
 
 #[test]
-fn mv_and_cp_copy_data_between_areas_until_last_grant_is_revoked() {
+fn mv_and_cp_copy_data_between_access_areas_until_the_last_grant_is_revoked() {
     let folder = scratch();
     let (up, ann) = start(folder.path());
     let ctl = up.ctl();
@@ -203,7 +203,7 @@ fn revoking_a_grant_affects_only_open_files_under_that_grant() {
 }
 
 #[test]
-fn mount_works_in_granted_areas_and_only_traverses_other_directories() {
+fn mount_works_in_granted_directories_and_only_traverses_others() {
     let folder = scratch();
     let (up, ann) = start(folder.path());
     let ctl = up.ctl();

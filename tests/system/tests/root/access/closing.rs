@@ -47,7 +47,7 @@ impl Drop for Stop<'_> {
 }
 
 #[test]
-fn clients_keep_working_while_cluster_is_being_closed() {
+fn clients_keep_working_while_the_cluster_starts_to_require_logins() {
     let ann = OtherUser::new();
     let stranger = OtherUser::new();
     let folder = scratch();
@@ -113,7 +113,7 @@ fn clients_keep_working_while_cluster_is_being_closed() {
 }
 
 #[test]
-fn a_cluster_of_an_earlier_version_stays_open_until_it_is_closed() {
+fn cluster_of_an_earlier_version_requires_no_login_until_an_admin_closes_it() {
     let user = OtherUser::new();
     let folder = scratch();
     let data = folder.path().join("one-stopped");

@@ -417,7 +417,7 @@ async fn try_all(scene: &AccessFixture, ann: &Plain) {
 }
 
 #[test]
-fn operations_on_foreign_inodes_leak_and_change_nothing() {
+fn operations_on_inodes_outside_a_users_grants_reveal_and_change_nothing() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     runtime().block_on(async {

@@ -67,7 +67,7 @@ async fn replace_and_move(client: &Client) {
 }
 
 #[test]
-fn grant_does_not_expose_lenders_or_former_names_outside_its_area() {
+fn grant_does_not_reveal_shared_data_sources_or_former_names_outside_its_access_area() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();

@@ -114,7 +114,7 @@ fn process_knows_at_startup_that_cluster_was_upgraded() {
 /// A process that has only a copy of the secret cannot know whether its open cluster still has 0.1.0
 /// programs.
 #[test]
-fn another_users_port_gets_no_secret_with_0_1_0() {
+fn secret_is_not_sent_to_a_port_of_another_user_with_0_1_0() {
     /// A system account, such as a web server's.
     const SYSTEM: u32 = 333;
     let user = OtherUser::new();

@@ -81,7 +81,7 @@ fn removed_login_is_refused_even_for_the_local_user() {
 }
 
 #[test]
-fn root_is_a_stranger_to_the_cluster_of_another_user() {
+fn root_is_not_admitted_to_the_cluster_of_another_user() {
     let user = OtherUser::new();
     let up = Up::start_by(&user);
     up.ctl().run(["ls", "/"]).refused(&NOT_LET_IN);
@@ -100,7 +100,7 @@ fn root_is_a_stranger_to_the_cluster_of_another_user() {
 
 /// The kernel reports a socket as owned by root once its process has closed it.
 #[test]
-fn already_disconnected_caller_is_treated_as_a_stranger() {
+fn already_disconnected_caller_is_not_mistaken_for_root() {
     let user = OtherUser::new();
     let folder = scratch();
     let mut up = Up::start(&folder.path().join("data"));

@@ -71,7 +71,7 @@ fn colleagues_change_each_others_files_in_their_own_mounts() {
 }
 
 #[test]
-fn a_member_sees_and_restores_her_own_part() {
+fn limited_user_sees_and_restores_only_granted_directories() {
     let folder = scratch();
     let up = start(folder.path());
     let ctl = up.ctl();

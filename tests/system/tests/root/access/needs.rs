@@ -448,7 +448,7 @@ impl Cell {
 }
 
 #[test]
-fn needed_versions_survive_all_destroyers_and_are_purged_once_unneeded() {
+fn versions_still_in_use_survive_every_kind_of_deletion_and_are_purged_afterwards() {
     let folder = scratch();
     let options = ["--collect-interval=200ms", "--garbage-interval=1s", "--tier-interval=500ms"];
     let up = Up::start_to_collect_with(&folder.path().join("data"), 6, &options);

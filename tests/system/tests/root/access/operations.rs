@@ -143,7 +143,7 @@ async fn allowed(caller: &Plain, role: Role) -> [Vec<u32>; 4] {
 }
 
 #[test]
-fn role_permissions_match_the_table() {
+fn each_role_may_call_only_its_permitted_operations() {
     let user = OtherUser::new();
     let up = Up::start_by(&user);
     runtime().block_on(async {

@@ -12,7 +12,7 @@ use tonic::Code;
 use super::plain::{Plain, key, login};
 
 #[test]
-fn pass_is_valid_only_unmodified_and_in_its_cluster() {
+fn access_token_is_valid_only_unmodified_and_in_its_cluster() {
     let user = OtherUser::new();
     let up = Up::start_by(&user);
     runtime().block_on(async {
@@ -43,7 +43,7 @@ fn pass_is_valid_only_unmodified_and_in_its_cluster() {
 }
 
 #[test]
-fn removing_a_user_invalidates_their_passes() {
+fn removing_a_user_invalidates_their_access_tokens() {
     let user = OtherUser::new();
     let up = Up::start_by(&user);
     let theirs = up.ctl().run_by(&user);

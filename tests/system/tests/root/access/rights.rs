@@ -215,7 +215,7 @@ fn running_client_picks_up_grant_changes() {
 
 /// RG-36.
 #[test]
-fn a_gateway_acts_as_the_user_of_a_key() {
+fn s3_gateway_acts_as_the_user_who_owns_the_access_key() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -265,7 +265,7 @@ fn a_gateway_acts_as_the_user_of_a_key() {
 }
 
 #[test]
-fn an_open_cluster_has_keys_but_no_grants() {
+fn open_cluster_supports_s3_access_keys_but_not_grants() {
     let folder = scratch();
     let daemons = Daemons::start(folder.path());
     runtime().block_on(async {

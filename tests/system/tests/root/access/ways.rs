@@ -7,7 +7,7 @@ use eggs_tests::{TOO_LONG, Up, runtime, scratch, until, until_level};
 use super::rights::limited;
 
 #[test]
-fn user_sees_only_current_and_past_paths_to_granted_areas() {
+fn user_sees_only_current_and_former_ancestor_paths_of_granted_directories() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();

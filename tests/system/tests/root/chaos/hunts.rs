@@ -64,7 +64,7 @@ rules! {
 }
 
 #[test]
-fn a_failure_is_shrunk_kept_and_replayed() {
+fn failing_run_is_minimized_saved_and_replayed() {
     let scene = ChaosFixture::new();
     fs::write(scene.directory("first").join("needed"), "former").unwrap();
     let script = r#"
@@ -171,7 +171,7 @@ fn errors_other_than_findings_use_a_different_exit_code() {
 }
 
 #[test]
-fn interrupted_run_leaves_no_mounts_after_a_sweep() {
+fn interrupted_run_leaves_no_mounts_after_cleanup() {
     let scene = ChaosFixture::new();
     for signal in [Signal::INT, Signal::HUP, Signal::KILL] {
         // The tests may run under `nohup`.

@@ -158,7 +158,7 @@ fn foreground_mount_logs_and_always_unmounts_on_exit() {
 }
 
 #[test]
-fn sweep_removes_dead_and_busy_chaos_mounts_only() {
+fn umount_of_base_directory_removes_only_chaos_mounts_even_if_dead_or_busy() {
     let mut scene = ChaosFixture::new();
     scene.directory("other");
     let (dead, server) = scene.mount_from("other", "dead", "");
@@ -215,7 +215,7 @@ fn unprivileged_users_can_use_chaos_mounts() {
 }
 
 #[test]
-fn cluster_can_be_used_as_backing() {
+fn cluster_can_be_the_backing_store_of_chaos_mounts() {
     let mut scene = ChaosFixture::new();
     let up = Up::start(&scene.path("data"));
     up.ctl().ok("mkdir /shared");

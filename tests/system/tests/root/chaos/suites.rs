@@ -23,7 +23,7 @@ weights = { read = 9, write = 9, mapread = 9, mapwrite = 3, truncate = 3, punch_
 ";
 
 #[test]
-fn a_mirror_agrees_with_its_backing_on_names_and_attributes() {
+fn pjdfstest_fails_no_more_in_a_chaos_mount_than_in_its_backing_directory() {
     let mut scene = ChaosFixture::new();
     fs::set_permissions(scene.path(""), fs::Permissions::from_mode(0o755)).unwrap();
     fs::write(scene.path("settings"), PJDFSTEST).unwrap();

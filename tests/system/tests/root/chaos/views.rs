@@ -185,7 +185,7 @@ fn is_like_its_twin(scene: &mut ChaosFixture, name: &str, options: &str) -> bool
 }
 
 #[test]
-fn backing_reflects_exactly_the_successful_changes() {
+fn backing_directory_reflects_exactly_the_successful_changes() {
     for round in 0..rounds(1) {
         let mut scene = ChaosFixture::new();
         assert!(is_like_its_twin(&mut scene, &format!("dropped{round}"), "--drop-prob 0.1"), "CH-1");

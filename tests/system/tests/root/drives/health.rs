@@ -82,7 +82,7 @@ fn drives_that_return_are_used_again_and_lose_no_space() {
 }
 
 #[test]
-fn an_older_copy_of_a_drive_does_not_count_until_it_is_repaired() {
+fn drive_rolled_back_to_an_older_copy_adds_no_redundancy_until_repaired() {
     let folder = scratch();
     let drives = mount_drives(folder.path(), [256; 3]);
     let mut files = Files::default();
@@ -245,7 +245,7 @@ fn small_drive_adds_space_and_unsafe_commands_ask_for_confirmation() {
 }
 
 #[test]
-fn a_drain_waits_for_an_upload_that_is_too_wide_for_the_other_drives() {
+fn drain_waits_for_an_upload_whose_stripes_need_more_drives_than_would_remain() {
     let folder = scratch();
     let drives = mount_drives(folder.path(), [384; 3]);
     let (_up, ctl) = start_on(folder.path(), &drives);

@@ -238,7 +238,7 @@ fn concurrent_clients_respect_size_limit_and_scans_still_get_hits() {
 }
 
 #[test]
-fn commands_warm_list_drop_and_prune() {
+fn commands_warm_list_drop_and_prune_the_cache() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let all = store(&up, &SIZES);

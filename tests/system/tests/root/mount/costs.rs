@@ -212,7 +212,7 @@ fn copy_shares_data_across_shards_and_with_snapshots() {
 }
 
 #[test]
-fn copy_includes_unpublished_changes_made_before_it() {
+fn copy_includes_earlier_writes_that_are_not_yet_stored() {
     Hosts::run(|hosts| {
         let mut source = bytes(6 * MIB, 1);
         let mut target = Vec::new();
@@ -262,7 +262,7 @@ fn changes_to_a_replaced_large_file_can_be_undeleted() {
 }
 
 #[test]
-fn page_reads_of_a_writable_file_do_not_fetch_whole_cells() {
+fn page_reads_of_a_writable_file_have_bounded_read_amplification() {
     Hosts::run(|hosts| {
         let contents = bytes(3 * MIB, 1);
         fs::write(hosts.there.join("f"), &contents).unwrap();

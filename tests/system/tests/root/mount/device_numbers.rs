@@ -34,7 +34,7 @@ fn with_reused_number(act: impl Fn(&Up, &Path) -> String) {
 }
 
 #[test]
-fn a_guard_is_not_mistaken_for_the_former_mount() {
+fn mountpoint_guard_that_reuses_a_device_number_is_not_mistaken_for_the_old_mount() {
     with_reused_number(|up, place| {
         let guarded = GuardedMountpoint(place.to_owned());
         let mut mount = guarded.mount(&up.ctl());
@@ -45,7 +45,7 @@ fn a_guard_is_not_mistaken_for_the_former_mount() {
 }
 
 #[test]
-fn mounts_and_umount_do_not_find_the_former_process() {
+fn mounts_and_umount_ignore_the_old_process_when_a_device_number_is_reused() {
     with_reused_number(|up, place| {
         let listed_process = || {
             let mounts = up.ctl().ok("mounts --here --json").json();

@@ -131,7 +131,7 @@ fn the_first_line_replaces_an_older_log_unless_the_job_is_killed() {
 
 /// Kernels before 6.16 do not wait for the pages of a mapping.
 #[test]
-fn a_mapping_is_stored_when_its_program_has_ended() {
+fn mmap_writes_are_stored_when_the_program_exits() {
     on_two_hosts(&[], |here, there| {
         for byte in 1..=5u8 {
             script("mapping.py", &[&here.join("f"), Path::new(&byte.to_string())]).ok();
@@ -163,7 +163,7 @@ fn open_log_keeps_attributes_set_by_another_host() {
 }
 
 #[test]
-fn a_log_is_followed_to_another_shard() {
+fn open_log_keeps_showing_appends_after_it_moves_to_another_shard() {
     on_two_hosts(&["--meta-ttl", "0"], |here, there| {
         let mut log = here.join("log");
         append(&log, "first\n");

@@ -50,7 +50,7 @@ fn assert_refuses(place: &Path) {
 }
 
 #[test]
-fn a_mountpoint_is_covered_before_between_and_after_its_mounts() {
+fn underlying_directory_is_never_exposed_before_between_or_after_mounts() {
     let folder = scratch();
     let place = GuardedMountpoint(folder.path().join("m"));
     let mut early = place.mount(&Ctl::new(reserve_port()));

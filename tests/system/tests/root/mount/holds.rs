@@ -64,7 +64,7 @@ fn collect_stats(path: &Path, below: &Path, all: &mut BTreeMap<String, String>) 
 }
 
 #[test]
-fn tree_created_from_memory_is_stored_with_the_same_metadata() {
+fn tree_created_under_write_delegation_is_stored_with_the_same_metadata() {
     with_cluster(|up, folder| {
         let metrics = reserve_port();
         let mount = MountedDirectory::start(
@@ -149,7 +149,7 @@ fn a_link_and_an_unlink_move_a_file_without_look_ups() {
 }
 
 #[test]
-fn appends_to_file_with_pieces_need_no_reads_and_keep_metadata() {
+fn appends_to_file_with_shared_ranges_need_no_reads_and_keep_metadata() {
     for durable in ["--durable=close", FSYNC] {
         with_cluster(|up, folder| {
             eggs_tests::until_hard_links_are_allowed(up);
@@ -212,7 +212,7 @@ fn another_host_sees_closed_files_and_can_write_to_the_directory() {
 }
 
 #[test]
-fn killed_mount_leaves_a_prefix_of_whole_files_including_all_durable_ones() {
+fn killed_mount_leaves_whole_files_in_creation_order_including_all_durable_ones() {
     for durable in ["--durable=close", FSYNC] {
         with_cluster(|up, folder| {
             let mut mount = MountedDirectory::start(up.address(), &folder.join("m"), &[durable]);
@@ -311,7 +311,7 @@ fn reports_one_failure(mount: &MountedDirectory) {
 }
 
 #[test]
-fn late_rename_neither_moves_nor_replaces_another_clients_file() {
+fn rename_applied_after_lease_expiry_neither_moves_nor_replaces_another_clients_file() {
     for (theirs, both) in [("0", "theirswarm"), ("1", "warmtheirs")] {
         with_cluster(|up, folder| {
             let mut mount = MountedDirectory::start(up.address(), &folder.join("m"), &[FSYNC]);

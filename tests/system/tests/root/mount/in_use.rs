@@ -257,7 +257,7 @@ fn ask_s3(gateway: SocketAddr, request: &str, headers: &str) -> String {
 }
 
 #[test]
-fn new_file_is_invisible_to_s3_until_first_published() {
+fn new_file_is_invisible_to_s3_until_its_contents_are_first_stored() {
     let folder = scratch();
     let gateway = reserve_port();
     let up = cluster(folder.path(), &["--closed", &format!("--s3={gateway}")]);

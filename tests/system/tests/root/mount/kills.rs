@@ -133,7 +133,7 @@ fn kill_writers(mut writers: Vec<Writer>, sources: &Sources, other: &MountedDire
 }
 
 #[test]
-fn programs_are_killed_while_they_write() {
+fn killing_programs_while_they_write_leaves_only_complete_files() {
     let folder = scratch();
     let sources = Sources::make(folder.path().join("sources"), &SIZES);
     let up = Up::start(&folder.path().join("data"));
@@ -151,7 +151,7 @@ fn programs_are_killed_while_they_write() {
 }
 
 #[test]
-fn the_mount_process_is_killed_while_programs_write() {
+fn killing_the_mount_process_during_writes_corrupts_no_files() {
     let folder = scratch();
     let sources = Sources::make(folder.path().join("sources"), &SIZES);
     let up = Up::start(&folder.path().join("data"));
@@ -174,7 +174,7 @@ fn the_mount_process_is_killed_while_programs_write() {
 }
 
 #[test]
-fn every_daemon_is_killed_while_programs_read_and_write() {
+fn reads_and_writes_succeed_while_every_daemon_is_killed() {
     let folder = scratch();
     let mut daemons = Daemons::start(&folder.path().join("cluster"));
     let sources = Sources::make(folder.path().join("sources"), &SIZES[..3]);

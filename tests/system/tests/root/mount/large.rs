@@ -77,7 +77,7 @@ fn sequential_writes_never_reach_the_local_disk() {
 }
 
 #[test]
-fn a_third_long_copy_waits_for_one_of_the_others() {
+fn third_large_copy_waits_until_one_of_two_streaming_uploads_ends() {
     /// Files longer than this are streamed to the cluster while they are written.
     const STREAMED_MIB: usize = 16;
     let folder = scratch();

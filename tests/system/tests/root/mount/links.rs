@@ -177,7 +177,7 @@ fn lock_covers_related_files_of_a_linked_file() {
 
 /// JA-14.
 #[test]
-fn a_version_gets_the_strongest_layout_of_all_names() {
+fn new_version_gets_the_most_redundant_layout_among_the_files_hard_links() {
     in_two_mounts(|ctl, here, _| {
         drop(ctl.run(["policy", "set", "/other", "span=64M:mirror1"]).code(0));
         for (original, link, size, appends, layout) in [

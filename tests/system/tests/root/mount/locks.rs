@@ -110,7 +110,7 @@ fn three_mounts_increment_counter_under_lock() {
 }
 
 #[test]
-fn a_wal_is_used_by_one_mount_at_a_time() {
+fn sqlite_database_in_wal_mode_is_used_by_one_mount_at_a_time() {
     passes::<2>("wal");
 }
 

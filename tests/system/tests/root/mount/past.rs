@@ -59,7 +59,7 @@ fn snapshots_are_listed_and_read_by_name() {
 }
 
 #[test]
-fn relative_time_advances_with_the_clock() {
+fn history_path_with_a_relative_time_advances_with_the_clock() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let mount = MountedDirectory::start(up.address(), &folder.path().join("m"), &[]);

@@ -33,7 +33,7 @@ fn mount_of(up: &Up, path: &str, mountpoint: &Path) -> MountedDirectory {
 }
 
 #[test]
-fn a_mount_follows_its_path() {
+fn mount_shows_whichever_directory_is_currently_at_its_path() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -207,7 +207,7 @@ fn replaced_tree_stays_stale_under_its_temporary_name() {
 }
 
 #[test]
-fn readers_always_find_one_of_the_trees() {
+fn readers_always_find_the_old_or_new_tree_during_a_publish() {
     const PUBLISHES: usize = 4;
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));

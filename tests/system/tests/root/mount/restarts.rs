@@ -146,7 +146,7 @@ fn bind_mounts_and_working_directories_survive_restart_but_open_files_fail() {
 }
 
 #[test]
-fn bind_mount_keeps_its_path_and_ignores_past_removals() {
+fn bind_mount_keeps_its_path_after_restart_despite_undone_or_interrupted_removals() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -515,7 +515,7 @@ fn systemd_stores_fuse_connection_and_receives_watchdog_pings() {
 }
 
 #[test]
-fn users_mount_in_a_user_namespace() {
+fn unprivileged_user_can_mount_in_a_user_namespace() {
     let user = OtherUser::new();
     let up = Up::start_by(&user);
     let mut script = Command::new("unshare");

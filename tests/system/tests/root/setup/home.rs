@@ -52,17 +52,17 @@ fn a_host_gets_a_new_address(options: &str) {
 }
 
 #[test]
-fn one_process_gets_a_new_address() {
+fn single_process_host_works_after_its_address_changes() {
     a_host_gets_a_new_address(ONE_PROCESS);
 }
 
 #[test]
-fn five_services_get_a_new_address() {
+fn host_with_five_services_works_after_its_address_changes() {
     a_host_gets_a_new_address(&format!("--replicas 1 {DISKS}"));
 }
 
 #[test]
-fn up_gets_new_address_and_login_is_not_used_for_another_cluster() {
+fn login_follows_cluster_to_a_new_address_and_is_not_used_for_another_cluster() {
     let site = Site::new();
     let server = site.machine("server", 1);
     let laptop = site.machine("laptop", 2);
@@ -128,7 +128,7 @@ fn a_reinstalled_system_is_told_to_restore() {
 }
 
 #[test]
-fn disks_of_another_cluster_cannot_join_and_restore_without_secret() {
+fn disks_of_another_cluster_cannot_join_but_can_be_restored_without_the_secret() {
     let site = Site::new();
     let server = site.machine("server", 1);
     let other = site.machine("other", 2);

@@ -42,7 +42,7 @@ fn words_starting(prefix: &str, text: &str) -> Vec<String> {
 }
 
 #[test]
-fn home_server() {
+fn commands_in_the_home_server_guide_work() {
     let site = Site::new();
     let names = [("server", 1), ("laptop", 2)];
     let machines = BTreeMap::from(names.map(|(name, number)| (name, site.machine(name, number))));
@@ -51,7 +51,7 @@ fn home_server() {
 }
 
 #[test]
-fn three_hosts() {
+fn commands_in_the_three_hosts_guide_work() {
     let site = Site::new();
     let machines = machines(&site);
     follow(&machines, examples("docs/start/three-hosts.md"));
@@ -59,7 +59,7 @@ fn three_hosts() {
 }
 
 #[test]
-fn grow() {
+fn commands_in_the_guide_to_growing_a_cluster_work() {
     let site = Site::new();
     let machines = machines(&site);
     for machine in machines.values() {

@@ -4,7 +4,7 @@
 use eggs_tests::{TOO_LONG, Up, scratch, unpack_cluster, until};
 
 #[test]
-fn stored_fitted_spans_follow_the_number_of_losses() {
+fn stored_spans_with_automatic_layout_follow_the_number_of_tolerated_losses() {
     let data = scratch();
     unpack_cluster("0.5.0", "one-killed", data.path());
     let up = Up::start(data.path());

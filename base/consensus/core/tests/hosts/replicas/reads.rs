@@ -7,7 +7,7 @@ use super::*;
 
 /// Committed entries are acknowledged, and can be read, before newer entries are even written to the log.
 #[test]
-fn turn_replies_before_it_writes_the_log() {
+fn committed_entries_are_acknowledged_before_newer_ones_are_written_to_the_log() {
     let (mut net, leader, follower) = group_with_leader();
     let first = net.propose(leader, 2, "a=2");
     net.turn(leader);

@@ -146,7 +146,7 @@ fn unlinked_file_stays_open() {
 }
 
 #[test]
-fn renames_move_nodes() {
+fn renamed_files_keep_their_node_ids() {
     let mut world = World::new();
     let [a, b] = ["a", "b"].map(|name| world.make(ROOT, name, New::File, 0o644).unwrap().shown.node);
     let rename = |how| Request::Rename {
@@ -484,7 +484,7 @@ fn a_read_only_mount_changes_nothing() {
 }
 
 #[test]
-fn lookups_of_an_earlier_process_do_not_count_against_a_new_node() {
+fn forgetting_lookups_from_before_a_mount_restart_does_not_drop_a_node_in_use() {
     let mut former = World::new();
     let mut world = World::new();
     former.cluster.put(InodeId::ROOT, "f", InodeType::File);

@@ -42,7 +42,7 @@ fn rename_that_lost_a_race_looks_up_its_source_again() {
 }
 
 #[test]
-fn only_rename_lookups_are_refused_and_only_once() {
+fn lookup_of_a_remotely_renamed_file_fails_only_during_rename_and_only_once() {
     let mut world = World::new();
     for name in ["a", "b", "c", "d"] {
         known(&mut world, name);
@@ -62,7 +62,7 @@ fn only_rename_lookups_are_refused_and_only_once() {
 }
 
 #[test]
-fn concurrent_rename_does_not_cause_a_second_refusal() {
+fn concurrent_rename_does_not_make_a_retried_lookup_fail_again() {
     let mut world = World::new();
     for name in ["a", "b", "c"] {
         known(&mut world, name);
@@ -79,7 +79,7 @@ fn concurrent_rename_does_not_cause_a_second_refusal() {
 }
 
 #[test]
-fn revalidating_a_cached_name_does_not_consume_the_refusal() {
+fn rename_lookup_still_fails_once_after_a_cached_name_is_revalidated() {
     let mut world = World::new();
     known(&mut world, "job");
     known(&mut world, "current");

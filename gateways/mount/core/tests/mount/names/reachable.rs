@@ -7,7 +7,7 @@ use eggs_proto::{InodeId, InodeType};
 use super::world::World;
 
 #[test]
-fn missing_name_triggers_a_path_check_once_trust_expires() {
+fn missing_name_rechecks_its_parent_path_once_the_cached_path_expires() {
     let mut world = World::new();
     world.cluster.put(InodeId::ROOT, "site", InodeType::Directory);
     let site = world.lookup(NodeId::ROOT, "site");
@@ -26,7 +26,7 @@ fn missing_name_triggers_a_path_check_once_trust_expires() {
 }
 
 #[test]
-fn directory_trust_is_checked_when_the_answer_arrives() {
+fn parent_path_is_rechecked_if_its_cache_entry_expires_during_a_lookup() {
     let mut world = World::new();
     world.cluster.put(InodeId::ROOT, "site", InodeType::Directory);
     let parent = world.lookup(NodeId::ROOT, "site");

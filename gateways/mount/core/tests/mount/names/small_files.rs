@@ -50,7 +50,7 @@ fn read(world: &mut World, files: &[(NodeId, InodeId)]) -> (Vec<Vec<InodeId>>, u
 }
 
 #[test]
-fn files_are_fetched_in_the_order_of_names_or_of_numbers() {
+fn small_files_read_in_name_or_inode_order_are_prefetched() {
     for by_number in [false, true] {
         let mut world = World::new();
         for (name, missed) in [("first", 2), ("second", 0)] {
@@ -76,7 +76,7 @@ fn random_order_and_large_files_are_not_prefetched() {
 }
 
 #[test]
-fn a_batch_is_bounded() {
+fn prefetch_batches_have_a_limited_size() {
     let mut world = World::new();
     let files = listed(&mut world, "d", 256 << 10);
     let (batches, hits) = read(&mut world, &files);

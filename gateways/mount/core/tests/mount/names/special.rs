@@ -11,7 +11,7 @@ use super::world::World;
 const ROOT: NodeId = NodeId::ROOT;
 
 #[test]
-fn every_instant_is_reached_by_name() {
+fn past_instants_are_browsable_as_read_only_directories() {
     let mut world = World::new();
     world.cluster.put(InodeId::ROOT, "f", InodeType::File);
     let now = world.lookup(ROOT, "f");
@@ -57,7 +57,7 @@ fn virtual_directories_are_unlisted_and_read_only() {
 }
 
 #[test]
-fn a_thread_keeps_its_instant_while_it_reads_there() {
+fn repeated_lookups_of_a_past_instant_are_cached_briefly_per_thread() {
     let mut world = World::new();
     let eggs = world.lookup(ROOT, ".eggs");
     let at = world.lookup(eggs, "at");

@@ -227,7 +227,7 @@ fn new_name_is_cached_unless_a_lock_was_granted_meanwhile() {
 }
 
 #[test]
-fn name_lost_by_its_writer_is_looked_up_again_before_open() {
+fn file_unlinked_while_being_written_is_looked_up_again_before_open() {
     for how in [WRITES, Opening { write: false, ..WRITES }] {
         let mut world = World::new();
         let node = world.create(ROOT, "f", WRITES).unwrap().0.shown.node;

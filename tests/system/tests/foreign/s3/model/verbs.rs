@@ -176,7 +176,7 @@ fn verb_of(op: &Op) -> Option<Verb> {
 }
 
 #[test]
-fn every_operation_has_a_verb_that_can_be_chosen() {
+fn random_steps_can_exercise_every_operation() {
     for verb in OPERATIONS.iter().filter_map(verb_of) {
         assert!(VERBS.iter().any(|&(drawn, weight, _)| drawn == verb && weight > 0), "{verb:?}");
     }
