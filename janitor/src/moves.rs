@@ -61,7 +61,7 @@ impl KilledMoveMonitor {
             }
             let movers = movers(context, shard, self.others.entry(shard).or_default()).await?;
             if movers.is_empty() {
-                self.searched.push((shard, group.applied_index));
+                self.searched.insert(shard, group.applied_index);
             }
             for mover in movers {
                 if context.client.names_in(mover.directory, "")?.key(MOVER_KEY)?.get().await?.is_some() {

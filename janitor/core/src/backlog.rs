@@ -122,7 +122,7 @@ impl Backlog {
         match (whole, rate.per_second(now)) {
             (Some(due), rate @ 1..) => task.seconds_left = due.entries.div_ceil(rate),
             (None, _) if task.state.is_empty() => {
-                "still counting the pending work".clone_into(&mut task.state)
+                "still counting the pending work".clone_into(&mut task.state);
             }
             _ => {}
         }

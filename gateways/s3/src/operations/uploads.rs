@@ -319,7 +319,7 @@ pub async fn list(
             let (key, id) =
                 query.rolled_up(&key).map_or((key.clone(), id), |prefix| (prefix.to_owned(), String::new()));
             if is_after(&key, &id) {
-                found.push(((key, id), upload));
+                found.insert((key, id), upload);
             }
             if found.len() > query.items_max + 1 {
                 found.pop_last();

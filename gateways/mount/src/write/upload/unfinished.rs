@@ -107,7 +107,7 @@ impl VersionUpload {
                 Ok(death) => return Ok(path_of(&death, path)),
                 Err(error) if stream.writer.has_failed() => return Err(error.into()),
                 Err(error) => {
-                    tracing::debug!(%error, "cannot save a stream as a deleted file in its directory")
+                    tracing::debug!(%error, "cannot save a stream as a deleted file in its directory");
                 }
             }
         }
