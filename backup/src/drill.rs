@@ -1,8 +1,9 @@
 //! Runs a drill: a trial restore that reads the backup through the live cluster.
 //!
-//! A drill rebuilds the newest backup of a place in a scratch folder, runs fsck on that `copy`, and checks
-//! that the live cluster still has the backup's `blocks`. Meanwhile, a `hold` prevents the janitor from
-//! removing the backup or its blocks. The only writes to the live cluster are the hold and the result.
+//! A drill rebuilds the metadata from the newest backup on a disk or bucket in a scratch folder, runs fsck on
+//! that `copy`, and checks that the live cluster still has the backup's `blocks`. Meanwhile, a lease on the
+//! backups (the `hold`) prevents the janitor from removing the backup or its blocks. The only writes to the
+//! live cluster are that lease and the result.
 
 mod blocks;
 mod copy;
@@ -42,7 +43,7 @@ pub struct DrillOptions {
     pub scratch: PathBuf,
 }
 
-/// Results of a drill for one place (a disk or bucket that stores backups).
+/// Results of a trial restore (drill) of the backup on one disk or bucket.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct DrillOutcome {
@@ -84,8 +85,9 @@ impl DrillOptions {
             if !Upkeep::new(client).has_secret() {
                 return Err(Error::NoSecret);
             }
-            // Fail early if there is no backup, to avoid a needless wait. The places are chosen again later,
-            // because the janitor may abandon a place until it has acknowledged the hold.
+            // Fail early if there is no backup, to avoid a needless wait. The disks or buckets to check are
+            // chosen again later, because the janitor may stop using one until it has acknowledged the
+            // drill's hold on the backups.
             self.places(&client.cluster_map().await?)?;
             progress.begin(RestoreStage::Holding, 0);
             let hold = DrillHold::take(client).await?;
@@ -93,7 +95,8 @@ impl DrillOptions {
             let run = DrillRun { drill: self, client, progress, stop: &stop };
             match run.while_held(&hold).await {
                 Ok(drilled) => hold.end(result(&drilled)).await.map(|()| drilled),
-                // Do not release the hold: any hold that the cluster has now belongs to another drill.
+                // Do not release the hold on the backups: this drill's hold has ended, so any current hold
+                // belongs to another drill.
                 Err(Error::HoldEnded) => Err(Error::HoldEnded),
                 Err(error) => {
                     hold.release().await;
@@ -150,7 +153,8 @@ impl DrillRun<'_> {
             }
             all.push(drilled);
         }
-        // Missing files and blocks prove a problem only if the hold lasted for the whole drill.
+        // Missing files and blocks prove a problem only if the backups were protected from deletion for the
+        // whole drill.
         if all.iter().any(|drilled| !drilled.problems.is_empty()) {
             hold.check().await?;
         }
@@ -218,8 +222,8 @@ async fn newest(place: &impl BackupStorage, cluster: ClusterId) -> Result<pb::Ba
     Err(Error::damaged("the backup location has no manifest for this cluster"))
 }
 
-/// Selects the single result that the registry stores: the first failure, or the last result if all places
-/// passed.
+/// Selects the single drill result that the registry stores: the first failure, or the last result if all
+/// backups passed.
 fn result(all: &[DrillOutcome]) -> pb::BackupDrill {
     let failed = all.iter().find(|drilled| !drilled.problems.is_empty());
     let result = |drilled: &DrillOutcome| pb::BackupDrill {

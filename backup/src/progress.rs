@@ -10,7 +10,7 @@ pub enum RestoreStage {
     /// Searching for backups.
     #[default]
     Searching,
-    /// The drill is waiting for the janitor to acknowledge its hold on the backups.
+    /// The trial restore (drill) is waiting for the janitor to acknowledge that it must not delete backups.
     Holding,
     /// Reading and verifying the files of a backup. Progress is counted in bytes.
     Reading,

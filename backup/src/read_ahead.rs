@@ -14,8 +14,8 @@ use crate::progress::RestoreProgress;
 /// Maximum number of files that are being fetched or waiting to be read. Each file is at most 4 MiB.
 const FILES_IN_FLIGHT: usize = 8;
 
-/// Wraps a place and prefetches the files of the given runs. Reads are fastest if each file is requested once
-/// and in order.
+/// Wraps a backup folder and prefetches the files of the given record sequences (runs). Reads are fastest if
+/// each file is requested once and in order.
 pub(crate) struct PrefetchingPlace<'a, P> {
     place: &'a P,
     files: Mutex<LocalBoxStream<'a, (String, Result<Bytes, PlaceError>)>>,

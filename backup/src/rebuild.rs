@@ -36,15 +36,17 @@ const THREADS_MAX: usize = 16;
 /// Approximate disk space needed for the sorted records and the snapshots, as a multiple of the backup's
 /// size.
 const WORK_FACTOR: u64 = 3;
-/// Approximate disk space needed for the state and the ballast that the stores create on their first start,
-/// as a multiple of the rows' size.
+/// Approximate disk space needed for the state and the reserved space (ballast) that the metadata stores
+/// create on their first start, as a multiple of the rows' size.
 const STATE_FACTOR: u64 = 5;
-/// Additional free space that must remain. With less than this, stores consider their disk almost full.
+/// Additional free space that must remain. With less than this, metadata daemons consider their disk almost
+/// full.
 const SPARE_BYTES: u64 = 256 << 20;
 /// Name of the new cluster's host. `eggsctl up` gives its first host the same name.
 pub(crate) const HOST: &str = "host-1";
 
-/// A callback that inspects the rows of a shard as of the backup's cut. Several threads call it concurrently.
+/// A callback that inspects the rows of a shard as of the instant that the backup captures. Several threads
+/// call it concurrently.
 pub(crate) type ShardInspector = Arc<dyn Fn(ShardId, &dyn Table) -> Result + Send + Sync>;
 
 /// The properties in which the new cluster differs from the cluster that was backed up.
@@ -98,8 +100,8 @@ pub(crate) fn new_cluster_id() -> Result<ClusterId> {
     Ok(ClusterId(id))
 }
 
-/// Returns an instant that is no earlier than this machine's clock, and later than every cut and group clock
-/// in `manifests`.
+/// Returns an instant that is at or after this machine's current time, and later than every backup timestamp
+/// and group clock in `manifests`.
 pub(crate) fn instant_after<'a>(manifests: impl IntoIterator<Item = &'a pb::BackupManifest>) -> Time {
     let latest = |manifest: &pb::BackupManifest| {
         manifest.groups.iter().map(|group| group.clock).fold(manifest.cut, u64::max)

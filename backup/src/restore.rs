@@ -56,14 +56,15 @@ pub const PACKAGED_DATA: &str = "/var/lib/eggsfs";
 pub struct RestoreOptions {
     /// The data directory of the new cluster. It may contain remains of the old cluster.
     pub data: PathBuf,
-    /// The folders of the old cluster's disks. Empty folders and dead disks are skipped.
+    /// The folders of the old cluster's disks. Empty folders and failed disks are skipped.
     pub disks: Vec<PathBuf>,
     pub buckets: Vec<eggs_cloud::Bucket>,
     /// If set, backups made after this instant are ignored.
     pub at: Option<Time>,
     /// A file with the old cluster's secret. Not needed if the secret is still in the data directory.
     pub secret_file: Option<PathBuf>,
-    /// The number of the [`BackupLine`] (backup history) to restore, if several compete.
+    /// The number of the [`BackupLine`] (backup history) to restore, if the backups belong to several
+    /// histories that have diverged.
     pub line: Option<usize>,
     /// Whether the new cluster is read-only. If so, the disks and buckets continue to belong to the old
     /// cluster.
@@ -173,7 +174,7 @@ impl PreparedRestore {
         Box::pin(async move {
             let PreparedRestore { plan, given, .. } = &self;
             progress.begin(RestoreStage::TakingOver, given.len() as u64);
-            // Repeat these checks, because the user may have taken a long time to confirm.
+            // Repeat the safety checks, because the user may have taken a long time to confirm the restore.
             self.data.check_stores()?;
             self.old_hosts.check_not_running().await?;
             let owner = DiskOwner { cluster: plan.cluster, restores: plan.restores };
@@ -211,8 +212,8 @@ impl<'a> RestoreAttempts<'a> {
         }
         let line =
             lines::choose(self.found.iter().filter(|found| found.cut() <= at).collect(), self.options.line)?;
-        // A user who has chosen a line (backup history) explicitly already knows that another line has
-        // different changes.
+        // A user who has explicitly chosen one of several diverged backup histories already knows that
+        // another history has different changes.
         let is_chosen =
             self.options.line.is_some() && self.found.iter().any(|found| found.competes_with(self.found));
         if !is_chosen {
@@ -256,7 +257,7 @@ impl<'a> RestoreAttempts<'a> {
         let inspect: ShardInspector = Arc::new(move |shard, view| {
             noted.as_ref().map_or(Ok(()), |census| census.note_shard(shard, view))
         });
-        // Dropping this future stops the threads.
+        // Dropping this future stops the threads that rebuild the metadata stores.
         let stop = CancellationToken::new();
         let work =
             RebuildContext { folder: Arc::clone(&folder), inspect, progress: self.progress.clone(), stop };
@@ -322,8 +323,8 @@ fn other_secret(data: &RestoreDirectory, chosen: Option<&OldSecret>) -> Option<R
     (left.secret != chosen?.secret).then_some(RestoreNote::OtherSecret(left.path))
 }
 
-/// Returns a note for each disk in the data directory that was not given to the restore. Fails if such a disk
-/// exists and no disks were given, because the cluster would then create new disks in that location.
+/// Returns a warning for each disk in the data directory that was not given to the restore. Fails if such a
+/// disk exists and no disks were given, because the cluster would then create new disks in that location.
 fn disks_not_given(data: &RestoreDirectory, given: &[GivenStorage]) -> Result<Vec<RestoreNote>> {
     let disks = given.iter().filter_map(GivenStorage::as_disk).collect::<Vec<_>>();
     let real = disks.iter().filter_map(|disk| disk.path.canonicalize().ok()).collect::<BTreeSet<_>>();

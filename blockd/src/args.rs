@@ -43,7 +43,8 @@ pub struct IndexArgs {
 }
 
 impl IndexArgs {
-    /// Sets the block limit of each of `disks`. `all` is the total number of disks in this process.
+    /// Sets the maximum number of blocks for each of `disks`. `all` is the total number of disks in this
+    /// process.
     pub fn limit(self, mut disks: Vec<DiskConfig>, all: usize) -> Vec<DiskConfig> {
         let blocks_max = crate::limits::blocks_max(self.index_memory, all);
         for disk in &mut disks {
@@ -77,9 +78,9 @@ pub struct DisksArgs {
     #[arg(long, value_name = "NAME", value_parser = domain)]
     pub failure_domain: Option<String>,
 
-    /// The id of a disk that is permanently lost, so that a new one can take its place immediately. Can be
-    /// repeated, and can stay in the settings, since it has no effect on the new disk. `eggsctl disk forget`
-    /// does the same for a disk that was repaired
+    /// The id of a permanently lost disk, so that a new one can take its place immediately. Can be repeated,
+    /// and can stay in the settings, since it has no effect on the new disk. `eggsctl disk forget` does the
+    /// same once a disk's blocks have been rebuilt elsewhere
     #[arg(long, value_name = "ID")]
     pub replaced: Vec<BlockServiceId>,
 
@@ -91,7 +92,7 @@ pub struct DisksArgs {
     pub cloud: eggs_cloud::Settings,
 }
 
-/// One `--disk`.
+/// The parsed value of one `--disk` argument.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DiskSpec {
     pub path: PathBuf,

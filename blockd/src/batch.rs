@@ -28,16 +28,17 @@ use crate::store::{Store, StoreError, Wanted};
 use crate::telemetry;
 use crate::transfer::outcome;
 
-/// Maximum number of small blocks that a hard disk checks in one pass. A pass takes about a second if the
-/// blocks are far apart.
+/// Maximum number of small blocks that a hard disk checks in one sweep, in on-disk order. A sweep takes about
+/// a second if the blocks are far apart.
 const SWEEP_BLOCKS_MAX: usize = 128;
 const SWEEP_BLOCK_BYTES_MAX: u32 = 256 << 10;
 
-/// The result for one of several blocks.
+/// The result for one block of a batch request.
 type Answer<T> = Result<T, Refusal>;
 /// The results from a disk's thread. An element is `None` if time ran out before its block was processed.
 type Answers<T> = Vec<Option<Result<T, StoreError>>>;
-/// The equivalent operation for one block of a bucket.
+/// A function that performs a batch request's operation on one block that is stored in a bucket instead of on
+/// a disk.
 type InBucket<I, T> = for<'a> fn(&'a BucketBlockService, I) -> BoxFuture<'a, Answer<T>>;
 
 /// The kind of work on a disk. Each kind has its own concurrency slots.
@@ -54,8 +55,8 @@ impl Service {
         let answers = async {
             let bytes = request.blocks.iter().map(|block| block.data.len()).sum();
             self.check_batch(request.header.as_ref(), request.blocks.len(), bytes)?;
-            // Keep the memory reserved as long as any disk uses it, because the request may be cancelled
-            // earlier.
+            // Keep the memory reserved as long as any disk's thread uses it, because the request may be
+            // cancelled before those threads finish.
             let memory = Arc::new(self.batch_memory(bytes)?);
             let meter = Arc::clone(self.meter());
             let work = move |store: &Arc<Store>, blocks| {
@@ -77,7 +78,7 @@ impl Service {
         let length = |range: &pb::BlockRange| range.length.min(BLOCK_BYTES_MAX) as usize;
         let bytes = request.ranges.iter().map(length).sum();
         let checked = self.check_batch(request.header.as_ref(), request.ranges.len(), bytes);
-        // Reads fetch whole pages and their checksums.
+        // Reserve extra memory for each range, because reads fetch whole pages and their checksums.
         let held = bytes + request.ranges.len() * 3 * PAGE_BYTES as usize;
         // The memory stays reserved until the reply is built, and as long as any disk uses it.
         let memory = checked.and_then(|()| self.batch_memory(held)).map(Arc::new);
@@ -120,8 +121,9 @@ impl Service {
         pb::EraseBlocksReply { header: Some(reply_header()), error, results }
     }
 
-    /// Reads blocks from their disks and compares them with the caller's expectations. Returns results for
-    /// the leading blocks that could be read before the deadline.
+    /// Reads blocks from their disks and compares them with the sizes and CRCs that the caller expects.
+    /// Returns results only for the first blocks of the request, as many as could be read before the
+    /// deadline.
     pub async fn check(&self, request: pb::CheckBlocksRequest) -> pb::CheckBlocksReply {
         let deadline = Instant::now() + CHECK_REQUEST_MAX;
         let answers = async {
@@ -138,7 +140,7 @@ impl Service {
         pb::CheckBlocksReply { header: Some(reply_header()), error, results }
     }
 
-    /// Checks the limits of a request about several blocks.
+    /// Checks a batch request's header, and its limits on blocks and bytes.
     fn check_batch(
         &self,
         header: Option<&pb::RequestHeader>,

@@ -77,7 +77,8 @@ struct BucketServiceState {
     /// Set if the cluster has rejected the bucket, which is then not served. Heartbeats omit the bucket until
     /// this time.
     refused_until: Option<Instant>,
-    /// The fingerprints of this cluster's registry.
+    /// The fingerprints of the data directories of this cluster's registry, which distinguish the cluster
+    /// from its copies.
     fingerprints: BTreeSet<u64>,
     leader_epochs: Vec<pb::Reign>,
     /// The contents of the `identity` object at the last check.
@@ -217,7 +218,7 @@ impl BucketBlockService {
         receiving.finish().map_err(|error| self.refusal(error, admission.block))?;
         let _place = self.take(&self.requests, 1).await?;
         match upload.finish_new().await {
-            // BL-4.
+            // An existing block is never overwritten with different contents (BL-4).
             Err(error) if error.kind() == ErrorKind::Exists => {
                 return Err(self.record_conflict(admission.block.0).await);
             }
@@ -234,7 +235,8 @@ impl BucketBlockService {
         Ok(admission.proof)
     }
 
-    /// Sends a range as it arrives. Returns the CRC of what was sent.
+    /// Streams a range of a block to the reader while it arrives from the bucket. Returns the CRC of the
+    /// bytes that were sent.
     pub async fn fetch(
         &self,
         request: &pb::FetchBlockRequest,
@@ -316,7 +318,8 @@ impl BucketBlockService {
         let proof = admit_erase(self.identity()?, &request).map_err(|error| self.refusal(error, &path))?;
         self.delete(path).await?;
         let mut state = self.state.lock();
-        // The size of the block is not known here. The next listing corrects this.
+        // Subtract the average block size, because the erased block's size is not known here. The next
+        // listing of the bucket corrects the total.
         state.used_bytes -= state.used_bytes / state.blocks.max(1);
         state.blocks = state.blocks.saturating_sub(1);
         Ok(proof)
@@ -324,8 +327,8 @@ impl BucketBlockService {
 
     async fn delete(&self, path: String) -> Answer<()> {
         let _place = self.take(&self.requests, 1).await?;
-        // A restore may just have taken over the bucket, or another host may have found a conflict on this
-        // block.
+        // Check the bucket's ownership again before deleting: a restore may just have taken over the bucket,
+        // or another host may have found a conflict on this block.
         self.confirm_owner().await?;
         self.objects.delete(&path).await.map_err(|error| self.failure(&error))
     }
@@ -342,7 +345,8 @@ impl BucketBlockService {
         let Some(found) = found.map_err(|error| self.failure(&error))? else {
             return Err(self.damage(BlockError::UnknownBlock, &path).await);
         };
-        // A tool that has copied the bucket may have left the metadata out.
+        // Accept an object without a CRC, because a tool that copied the bucket may have dropped the object
+        // metadata.
         let has_other_crc =
             found.metadata.get(CRC).is_some_and(|crc| *crc != coding.metadata_crc(&path, expected.crc));
         if found.size == coding.stored_size(expected.size.into()) && !has_other_crc {
@@ -372,8 +376,9 @@ impl BucketBlockService {
         })
     }
 
-    /// Reports an object as missing or corrupt, but only after confirming that the bucket is still the same
-    /// one. Otherwise all objects would seem damaged, and the janitor would drop their copies.
+    /// Reports an object as missing or corrupt, but only after confirming that the bucket has not been
+    /// emptied or replaced. In such a bucket, all objects would seem damaged, and the janitor would drop
+    /// their copies.
     async fn damage(&self, code: BlockError, path: &str) -> Refusal {
         match self.look().await {
             Ok(()) => self.refusal(code, path),

@@ -1,5 +1,5 @@
-//! Increments the counters of changed disks before each heartbeat, and reports the final values before
-//! shutdown (BL-15).
+//! Increments the change counters of modified disks before each heartbeat, and reports the final values
+//! before shutdown (BL-15).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,17 +9,19 @@ use tokio::sync::{Notify, watch};
 
 use crate::service::Service;
 
-/// Maximum time that a heartbeat waits for the counters to be incremented. A slower counter is reported by
-/// the next heartbeat.
+/// Maximum time that a heartbeat waits for the disks' change counters to be incremented. An increment that
+/// takes longer is reported by the next heartbeat.
 const RAISE_MAX: Duration = Duration::from_millis(200);
-/// Maximum time that a shutdown waits for the registry to accept the final counters.
+/// Maximum time that a shutdown waits for the registry to accept the final values of the disks' change
+/// counters.
 const LAST_REPORT_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
 pub(crate) struct LastReport {
     /// Requests an early heartbeat.
     pub wanted: Notify,
-    /// The counters that the registry last accepted, by disk. `None` before the registry's first reply.
+    /// The change counters that the registry last accepted, by disk. `None` before the registry's first
+    /// reply.
     pub accepted: watch::Sender<Option<Vec<(u64, u64)>>>,
 }
 
@@ -30,7 +32,7 @@ impl Service {
         let _ = tokio::time::timeout(RAISE_MAX, join_all(raised)).await;
     }
 
-    /// Returns the id and the counter of each open disk.
+    /// Returns the id and the change counter of each open disk.
     pub(crate) fn counters(&self) -> Vec<(u64, u64)> {
         let stores = self.disks().iter().filter_map(|disk| disk.store().ok());
         stores.filter_map(|store| Some((store.identity().service.0, store.counter()?.value))).collect()

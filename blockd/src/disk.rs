@@ -1,4 +1,5 @@
-//! The service's view of a disk: whether it is present or lost, and its own limits (BL-6, BL-9).
+//! The block service's view of a disk: whether the disk is present or lost, and its limits on concurrent
+//! requests (BL-6, BL-9).
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -86,20 +87,22 @@ struct DiskRuntimeState {
     store: Result<Arc<Store>, String>,
     /// The disk's id and key, once they are known. A lost disk keeps them.
     known: Option<(BlockServiceId, mac::Key)>,
-    /// The disk that the cluster remembers at this path, while no disk is there.
+    /// The id of the disk that the cluster has on record for this path, while no disk is found there.
     missed: Option<BlockServiceId>,
     /// Whether the last attempt to open the disk found a disk of another cluster.
     is_foreign: bool,
-    /// The reason why the last attempt to take over the foreign disk failed.
+    /// The reason why the last attempt to take this disk over from another cluster failed.
     not_taken_over: Option<String>,
-    /// Whether the last check failed because this process ran out of file descriptors or memory.
+    /// Whether the last health check of the disk failed because this process ran out of file descriptors or
+    /// memory.
     out_of_resources: bool,
-    /// Whether the disk was closed. A closed disk is not served again, whatever the checks find.
+    /// Whether the disk was closed. A closed disk is not served again, even if a health check finds it
+    /// working.
     closed: bool,
     /// Start time of the disk check in progress.
     checking_since: Option<Instant>,
     refused: Option<ClusterRejection>,
-    /// The storage below the disk when it was last opened.
+    /// The underlying storage of the disk's directory, as detected when the disk was last opened.
     storage: BackingStorage,
     space: Space,
     totals: Totals,
@@ -107,11 +110,11 @@ struct DiskRuntimeState {
     writes: WriteHealth,
 }
 
-/// The cluster's rejection of this process as the server of a disk.
+/// The cluster's refusal to let this process serve a disk.
 #[derive(Debug)]
 struct ClusterRejection {
     why: String,
-    /// The time at which the cluster is asked again.
+    /// The time at which the rejected disk is offered to the cluster again.
     until: Instant,
 }
 
@@ -119,9 +122,9 @@ struct ClusterRejection {
 #[derive(Debug, Clone)]
 pub struct Report {
     pub known: Option<(BlockServiceId, mac::Key)>,
-    /// The device of the disk's directory, while the disk is present.
+    /// The device number of the disk's directory, while the disk is present.
     pub device: Option<u64>,
-    /// The physical device below `device` when the disk was last opened ([`eggs_daemon::device::of`]).
+    /// The physical device that backed `device` when the disk was last opened ([`eggs_daemon::device::of`]).
     pub physical_device: u64,
     pub space: Space,
     pub totals: Totals,
@@ -198,7 +201,7 @@ impl Disk {
         self.state.lock().checking_since.is_some()
     }
 
-    /// Begins a check. Returns false if a check is already in progress.
+    /// Marks a health check of the disk as started. Returns false if a check is already in progress.
     fn begin_check(&self) -> bool {
         let mut state = self.state.lock();
         let free = state.checking_since.is_none();
@@ -245,7 +248,8 @@ impl Disk {
     }
 
     fn open_or_format(&self) -> Result<Arc<Store>, OpenError> {
-        // Some problems need an administrator, even if the cluster is consulted later.
+        // Inspect the path now, even if the cluster is asked later whether to format it, because some
+        // problems need an administrator in any case.
         let problem = match self.config.vacant {
             Vacant::Lost => return self.open_existing(),
             _ => match inspect(&self.config.path)? {
@@ -312,7 +316,8 @@ impl Disk {
         let mut state = self.state.lock();
         match &opened {
             Ok(store) => state.known = Some((store.identity().service, store.identity().key)),
-            // Release the id, because there may be a working copy of the disk.
+            // The disk could not be opened, so release its id: another path may have a working copy of the
+            // disk with the same id.
             Err(_) if state.known.is_none() => {
                 claimed.iter().for_each(|id| drop(self.ids.lock().remove(id)));
             }
@@ -353,7 +358,7 @@ impl Disk {
         &self.config.path
     }
 
-    /// Returns the storage that was below the disk when it was last opened.
+    /// Returns the underlying storage of the disk's directory, as detected when the disk was last opened.
     pub(crate) fn storage(&self) -> BackingStorage {
         self.state.lock().storage.clone()
     }
@@ -368,7 +373,7 @@ impl Disk {
         state.known.or(self.opening(&state)).map(|(id, _)| id)
     }
 
-    /// Sets the id and key of a lost disk, which the cluster remembers.
+    /// Sets the id and key of a lost disk to the values that the cluster has on record.
     pub fn remember(&self, id: BlockServiceId, key: mac::Key) {
         let mut state = self.state.lock();
         if state.known.is_some() {
@@ -492,8 +497,8 @@ impl Disk {
             Err(error) => {
                 let why = self.why(&error.problem);
                 let mut state = self.state.lock();
-                // The last requests to the previous store may still hold the disk's lock. That must not
-                // replace the recorded reason.
+                // Ignore an `InUse` error, because the last requests to the previous store may still hold the
+                // disk's lock. That error must not replace the recorded reason why the disk was lost.
                 if !matches!(error.problem, OpenProblem::InUse) && state.store.as_ref().err() != Some(&why) {
                     tracing::warn!(path = %self.path().display(), why, "disk is still missing");
                     state.store = Err(why);

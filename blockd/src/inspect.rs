@@ -82,7 +82,8 @@ pub fn inspect(path: &Path, mut on_block: impl FnMut(InspectedBlock) -> io::Resu
     })?;
     for number in numbers(&folder.into())? {
         let file = match std::fs::File::open(segment_path(path, number)) {
-            // The disk is in use, and the segment was emptied meanwhile.
+            // A running daemon may be using the disk, and has emptied and removed this segment since the
+            // listing.
             Err(error) if error.kind() == ErrorKind::NotFound => continue,
             file => file?,
         };
@@ -104,7 +105,8 @@ pub fn inspect(path: &Path, mut on_block: impl FnMut(InspectedBlock) -> io::Resu
     if unseen.is_empty() {
         return Ok(());
     }
-    // The disk is in use, and the block may have been erased or moved meanwhile.
+    // Read the journal again before reporting blocks as missing, because a running daemon may have erased or
+    // moved them meanwhile.
     let still = known(path, &identity);
     for (at, (block, place)) in unseen {
         if still.get(&at) == Some(&(block, place)) {

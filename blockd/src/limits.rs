@@ -25,8 +25,8 @@ use std::time::Duration;
 
 use eggs_proto::limits::{HEARTBEAT_INTERVAL, STALE_AFTER};
 
-/// Maximum factor by which the in-flight limits shrink when memory is scarce. It is reached at 512 MiB, where
-/// a disk still has four slots in each direction.
+/// Maximum factor by which the in-flight limits shrink when memory is scarce. This factor is reached at 512
+/// MiB of memory, where each disk still allows four concurrent reads and four concurrent writes.
 const SHRINK_MAX: usize = 8;
 
 /// Scales a limit on requests or bytes in flight to the memory of this process. All limits shrink by the same
@@ -50,16 +50,17 @@ pub const LONG_READS_PER_DISK_MAX: usize = 24;
 pub const WRITES_MAX: usize = 192;
 /// Maximum number of concurrent block reads from all disks.
 pub const READS_MAX: usize = 192;
-/// Maximum number of requests that wait for a slot, counted separately for writes and reads. Further requests
-/// are rejected as busy.
+/// Maximum number of requests that wait for a concurrency slot, counted separately for writes and reads.
+/// Further requests are rejected as busy.
 pub const WAITING_MAX: usize = 512;
-/// Maximum time that a request waits for a slot. This outlasts a burst, but not a hung disk.
+/// Maximum time that a request waits for a concurrency slot. This is long enough for a burst of requests to
+/// pass, but does not wait out a hung disk.
 pub const WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// Number of pieces queued between the network and the disk's thread. With one more piece being handled on
-/// each side, both sides work concurrently.
+/// Number of data chunks (pieces) queued between the network and the disk's thread. With one more chunk being
+/// handled on each side, both sides work concurrently.
 pub const PIECES_QUEUED: usize = 2;
-/// The size of the pieces in which a range is read and sent.
+/// The size of the chunks in which a range of a block is read and sent.
 pub const READ_PIECE_BYTES: u32 = 512 << 10;
 
 /// Maximum time for receiving or sending a whole block. For the largest block this is one megabyte per
@@ -68,7 +69,7 @@ pub const TRANSFER_MAX: Duration = Duration::from_secs(128);
 /// Maximum time that a peer may be unresponsive during a transfer.
 pub const SILENCE_MAX: Duration = Duration::from_secs(20);
 
-/// How often a disk is checked.
+/// How often each disk's health is checked.
 pub const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum duration of a disk check. If a check takes longer, the disk counts as lost.
 pub const CHECK_MAX: Duration = Duration::from_secs(5);
@@ -80,8 +81,8 @@ pub const UNDERWAY_MAX: Duration = Duration::from_secs(20);
 pub const OPEN_MAX: Duration = Duration::from_secs(20);
 /// The pause before a disk is opened again, after this process had no file descriptors or memory for it.
 pub const SHORTAGE_PAUSE: Duration = Duration::from_secs(1);
-/// Maximum time that a heartbeat waits for new disks to be formatted. Even after the heartbeat interval plus
-/// this wait, the heartbeat arrives before the other disks become stale.
+/// Maximum time that a heartbeat waits for new disks to be formatted. The heartbeat interval plus this wait
+/// is still short enough that the registry does not mark the host's other disks as stale.
 pub const MAKE_MAX: Duration = Duration::from_secs(2);
 /// How long heartbeats omit a disk that the cluster has rejected. A heartbeat that included the disk would be
 /// rejected as a whole.
@@ -107,7 +108,7 @@ pub fn blocks_max(budget: Option<u64>, disks: usize) -> usize {
     eggs_blockd_core::index::blocks_max(budget, eggs_daemon::memory::of_host(), disks)
 }
 
-/// Number of bytes that compaction moves in one batch, in addition to one larger block.
+/// Number of bytes that compaction moves in one batch. A batch may exceed this by one large block.
 pub const COMPACTION_BATCH_BYTES: u64 = 4 << 20;
 /// Number of bytes that compaction moves per second. This takes a tenth of a slow disk's time.
 pub const COMPACTION_BYTES_PER_SECOND: u64 = 32 << 20;
@@ -120,7 +121,8 @@ pub const MAINTENANCE_PAUSE: Duration = Duration::from_secs(60);
 pub const BATCH_BLOCKS_MAX: usize = 8192;
 /// Maximum total size of the blocks in one batch request.
 pub const BATCH_BYTES_MAX: usize = 8 << 20;
-/// Maximum number of bytes that all batch requests hold together. Further requests are rejected as busy.
+/// Maximum total memory, in bytes, that all batch requests in progress may reserve. Further requests are
+/// rejected as busy.
 pub const BATCHES_BYTES_MAX: usize = 128 << 20;
 /// Maximum number of batch requests with block contents that are received or handled concurrently. Further
 /// requests wait unread.
@@ -132,7 +134,7 @@ pub const CHECKS_PER_DISK_MAX: usize = 2;
 pub const CHECK_REQUEST_MAX: Duration = Duration::from_secs(5);
 
 /// Maximum number of backup requests that are received or handled concurrently. A janitor sends one for each
-/// place (a disk or bucket that stores backups).
+/// disk or bucket that stores backups.
 pub const BACKUPS_RECEIVED_MAX: usize = 16;
 /// Maximum number of names in one page of a disk's backup listing, which keeps the page below a megabyte.
 pub const BACKUP_NAMES_MAX: usize = 16 << 10;

@@ -1,4 +1,4 @@
-//! Lists the objects of a bucket, or the blocks of a disk that have certain ids.
+//! Lists the objects of a bucket, or those blocks of a disk whose ids are in given ranges.
 
 use std::time::Instant;
 

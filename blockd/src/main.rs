@@ -33,12 +33,12 @@ fn main() -> ExitCode {
 
 async fn serve(args: BlockdArgs, stop: CancellationToken) -> anyhow::Result<()> {
     let disks = args.disks.configs(&args.host).map_err(anyhow::Error::msg)?;
-    // Formatted disks are served even if shuckle does not answer, because the secret records whether the
-    // cluster is closed.
+    // Formatted disks are served even if the registry (shuckle) does not answer, because the stored secret
+    // records whether the cluster requires authentication.
     let mut result = serve_cluster(&args, known_cluster(&disks), &stop).await;
     if matches!(join_error(&result), Some(JoinError::AnotherCluster { .. })) {
-        // Shuckle's cluster takes over the disks if it was restored from the disks' cluster. Otherwise the
-        // error names the first disk.
+        // The registry belongs to another cluster than the disks. That cluster takes the disks over if it was
+        // restored from the disks' cluster. Otherwise this fails with an error that names the first disk.
         result = serve_cluster(&args, None, &stop).await;
     }
     match join_error(&result) {
@@ -54,8 +54,8 @@ fn join_error(result: &anyhow::Result<()>) -> Option<&JoinError> {
 /// Keeps track of the registry replicas on hosts that joined later. Heartbeats need those replicas when the
 /// configured ones are down. Never returns.
 ///
-/// The full map of a busy cluster changes constantly, but its routes do not. The map is therefore fetched
-/// only when the voters have changed.
+/// The full cluster map of a busy cluster changes constantly, but its routing information does not. The full
+/// map is therefore fetched only when the registry's voters have changed.
 async fn follow_registries(registry: &Registry) {
     let mut known_version = 0;
     let mut learned: Vec<String> = Vec::new();
@@ -80,7 +80,8 @@ fn registry_voters(routes: &pb::ClusterMapReply) -> Vec<String> {
     routes.stores.iter().filter(votes).map(|store| store.address.clone()).collect()
 }
 
-/// Serves the disks for the cluster `known`, or for shuckle's cluster if `known` is `None`.
+/// Serves the disks for the cluster `known`, or for the cluster that the registry reports if `known` is
+/// `None`.
 async fn serve_cluster(
     args: &BlockdArgs,
     known: Option<ClusterId>,

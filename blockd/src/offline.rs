@@ -21,7 +21,7 @@ use crate::store::OpenProblem;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum OfflineError {
-    /// The directory is missing, or has no identity.
+    /// The directory is missing, or has no identity file.
     #[error("it is not an EggsFS disk")]
     NotADisk,
     #[error("{}", OpenProblem::InUse)]
@@ -37,7 +37,7 @@ pub enum OfflineError {
     KeyMissing,
     #[error("{}", Unusable::WrongKey)]
     WrongKey,
-    /// Another cluster owns the disk or bucket, through the same restore or a later one.
+    /// Another restored cluster already owns the disk or bucket, with the same restore count or a higher one.
     #[error("{0}")]
     TakenOver(String),
     #[error("{0}")]

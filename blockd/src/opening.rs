@@ -108,7 +108,8 @@ pub(crate) fn open_all(
     let identities = identities(&paths);
     let is_borrowing = disks.iter().any(|disk| disk.config().options.is_borrowed);
     if !is_borrowing && let Err(error) = refuse_foreign(&paths, &identities, cluster) {
-        // A cluster never gets back a disk that a restore has taken from it.
+        // Disks that this cluster formatted are not worth waiting for, because a cluster never gets back a
+        // disk that a restored cluster has taken from it.
         let may_be_restored = identities.iter().flatten().any(|(identity, _)| identity.cluster != cluster);
         return if foreign == ForeignDiskAction::Wait && may_be_restored {
             Ok(OpenOutcome::Later)
@@ -120,7 +121,7 @@ pub(crate) fn open_all(
     // sooner.
     for (disk, found) in disks.iter().zip(&identities) {
         if let Some((identity, _)) = found.as_ref().filter(|(_, owner)| owner.cluster == cluster) {
-            // If the claim fails, opening the disk reports the reason.
+            // Ignore a failure to register the disk's id here, because opening the disk reports the reason.
             let _ = disk.claim(identity);
         }
     }
@@ -189,7 +190,7 @@ where
         let thread_sender = sender.clone();
         let in_thread = work.clone();
         let begun = std::thread::Builder::new().name("open-disk".to_owned()).spawn(move || {
-            // The receiver is dropped after the deadline.
+            // Ignore a failed send, because the receiver is dropped after the deadline.
             let _ = thread_sender.send(in_thread(&thread_disk));
         });
         if begun.is_err() {

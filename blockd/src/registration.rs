@@ -23,7 +23,8 @@ use crate::store::OpenError;
 use crate::telemetry;
 
 const PROBLEM_BYTES_MAX: usize = 1000;
-/// How often the cluster is asked about a missing disk, which may have been forgotten meanwhile.
+/// How often the cluster is asked about a missing disk, because an administrator may have made the cluster
+/// forget that disk meanwhile.
 const ASK_INTERVAL: Duration = Duration::from_secs(10);
 /// The pause before a service whose disks wait for the cluster map requests the map again.
 const MAP_PAUSE: Duration = Duration::from_millis(200);
@@ -126,8 +127,8 @@ impl Service {
     }
 
     /// Handles the reply to a heartbeat that reported the disks in `reported`. Returns true if the next
-    /// heartbeat should omit some of them, because including them would make the cluster reject the other
-    /// disks too.
+    /// heartbeat should omit some of those disks, because including a rejected disk makes the cluster reject
+    /// the whole heartbeat.
     fn answered(&self, reported: &BTreeSet<u64>, refusal: Option<&pb::Error>) -> bool {
         let why = refusal.map(|error| &error.message[..]);
         let affected = |id: &&u64| refusal.is_none_or(|error| error.block_services.contains(id));
@@ -174,8 +175,8 @@ impl Service {
         }
     }
 
-    /// Returns the reports for all disks with known ids. Disks that share their space each report an equal
-    /// part of it, so that the cluster's total is correct.
+    /// Returns the reports for all disks with known ids. Disks that share the same underlying storage each
+    /// report an equal part of its space, so that the cluster's total is correct.
     pub(crate) fn reports(&self) -> Vec<pb::BlockServiceReport> {
         let reports: Vec<_> = self.disks().iter().map(|disk| (disk, disk.report())).collect();
         let tenants = reports

@@ -29,8 +29,8 @@ use crate::service::Service;
 use crate::tickets::Tickets;
 
 impl Service {
-    /// Returns the service's routes, to be merged with other routes on one port. In an open cluster, these
-    /// routes reject all backup requests.
+    /// Returns the service's routes, to be merged with other routes on one port. If the cluster does not
+    /// require authentication, these routes reject all backup requests.
     pub fn router(&self) -> axum::Router {
         self.routes(None)
     }
@@ -65,8 +65,8 @@ struct BlockRpcAdmission {
 }
 
 impl BlockRpcAdmission {
-    /// Returns the caller if the request carries a daemon's pass (access token). This check is needed because
-    /// the port of an open cluster ignores passes.
+    /// Returns the caller if the request carries a daemon's access token (pass). This check is needed because
+    /// the port ignores tokens if the cluster does not require authentication.
     fn daemon(&self, request: &axum::extract::Request) -> Option<Caller> {
         let shown = std::str::from_utf8(shown_pass(request.headers())?).ok()?;
         Some(self.secret.as_ref()?.gate().open(shown)?.caller()).filter(Caller::is_daemon)
@@ -90,8 +90,8 @@ async fn admitted(
     };
     let daemon = if needs.secret { admission.daemon(&request) } else { None };
     let caller = daemon.unwrap_or_else(|| caller_of(request.extensions()));
-    // Calls other than `Stats` and `List` concern individual blocks, for which the caller needs tickets or
-    // certificates.
+    // A grant on a directory tree is enough for calls other than `Stats` and `List`, because those calls
+    // concern individual blocks, for which the caller also needs tickets or certificates.
     let may_by_grant = caller.has_grant(needs.role) && !matches!(call, "Stats" | "List");
     if !caller.may(needs, false) && !may_by_grant {
         audit::refused(&caller, call, "");

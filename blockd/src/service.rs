@@ -68,7 +68,7 @@ struct BlockServiceInner {
     /// Limits the number of waiting reads. Reads are counted separately, so that many writers cannot crowd
     /// out readers.
     waiting_reads: Semaphore,
-    /// Limits the bytes that batch requests hold in memory.
+    /// Limits the total memory that batch requests use, in bytes.
     batches: Arc<Semaphore>,
     /// The load counters that are reported in [`pb::BlockStatsReply`].
     users_bytes: AtomicU64,
@@ -319,7 +319,8 @@ impl Service {
         }
     }
 
-    /// Reads a range of a block. Sends pieces and then their CRC, or an error at any point (BL-8).
+    /// Reads a range of a block. Sends the data in chunks followed by its CRC, or an error at any point
+    /// (BL-8).
     pub fn fetch(&self, request: pb::FetchBlockRequest) -> mpsc::Receiver<pb::FetchBlockReply> {
         let (pieces, receiver) = mpsc::channel(PIECES_QUEUED);
         let service = self.clone();

@@ -1,5 +1,5 @@
-//! Read authorization for callers with grants: they may read only the blocks for which a shard has issued
-//! them tickets (AR-2, ADR 0055).
+//! Read authorization for callers whose access is limited to certain directory trees (by grants). They may
+//! read only the blocks for which a shard has issued them read tickets (AR-2, ADR 0055).
 
 use axum::http::Extensions;
 use eggs_daemon::audit;
@@ -7,7 +7,8 @@ use eggs_daemon::server::caller_of;
 use eggs_proto::access::{Caller, Role};
 use eggs_proto::{BlockError, ServiceError, pb, ticket};
 
-/// The caller of a request, and the key that verifies the caller's tickets.
+/// The caller of a request, and the key that verifies the caller's tickets, which authorize reading specific
+/// blocks.
 #[derive(Debug, Clone)]
 pub(crate) struct Tickets {
     caller: Caller,

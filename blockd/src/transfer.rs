@@ -70,7 +70,7 @@ where
     Ok(())
 }
 
-/// Writes the pieces of the queue to the file. Runs on the disk's thread.
+/// Writes the block data from the `pieces` queue to the disk. Runs on the disk's thread.
 pub fn receive(
     store: &Arc<Store>,
     admission: WriteAdmission,
@@ -145,7 +145,8 @@ pub async fn outcome<T>(
     deadline: Instant,
     what: impl Fn() -> String,
 ) -> Result<T, Refusal> {
-    // The minimum wait leaves time to make the last bytes durable.
+    // Wait for a minimum time even if the deadline has passed, which leaves time to make the last bytes
+    // durable.
     let wait = deadline.saturating_duration_since(Instant::now()).max(SILENCE_MAX);
     match timeout(wait, task).await {
         Ok(Ok(result)) => result,

@@ -24,7 +24,7 @@ use crate::request::{NewNodeKind, RequestedAttributes, writes};
 
 /// Maximum number of descriptors that are kept open only to avoid a path walk.
 const CACHED_MAX: usize = 128;
-/// How long a file stays reachable after it has lost its name, because the kernel may have looked it up just
+/// How long a file stays reachable after it was unlinked, because the kernel may have looked it up just
 /// before.
 const UNNAMED_FOR: Duration = Duration::from_secs(5);
 /// Maximum disk space that removed files may keep in use. Beyond this limit the oldest files are released
@@ -49,7 +49,7 @@ struct BackingNode {
     place: (FileId, OsString),
     /// The file's descriptor, opened with `O_PATH`.
     descriptor: Option<Arc<File>>,
-    /// The time at which the file lost its name. From then on it is reachable only through its descriptor.
+    /// The time at which the file was unlinked. From then on it is reachable only through its descriptor.
     unnamed: Option<Duration>,
     opens: usize,
     /// This file's share of [`Backing::unnamed_bytes`].
@@ -63,15 +63,16 @@ pub(crate) struct Backing {
     /// Files whose descriptors may be closed, oldest first.
     cached: VecDeque<FileId>,
     unnamed: VecDeque<(Duration, FileId)>,
-    /// Maximum length of `unnamed`. Each unnamed file holds a descriptor, so this is a quarter of the
-    /// descriptor limit.
+    /// Maximum number of unlinked files in `unnamed`. Each keeps a descriptor open, so this is a quarter of
+    /// the descriptor limit.
     unnamed_max: usize,
-    /// The disk space that only the descriptors of `unnamed` keep in use.
+    /// The disk space of unlinked files that stays allocated only because `unnamed` keeps their descriptors
+    /// open.
     unnamed_bytes: u64,
     made: HashMap<u16, u32>,
 }
 
-/// Opens the root directory of a backing.
+/// Opens the root of the backing directory.
 pub(crate) fn open_root(path: &Path) -> Result<File> {
     fs::open(path, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()).map(File::from)
 }
@@ -100,7 +101,8 @@ impl Backing {
             file,
             BackingNode { identity, kind, place, descriptor: None, unnamed: None, opens: 0, kept_bytes: 0 },
         );
-        // The inode number of a file that was removed externally has been reused.
+        // If another file is registered with this inode number, that file was removed externally and its
+        // number has been reused, so forget that file.
         if let Some(former) = self.by_identity.insert(identity, file) {
             self.unnamed_bytes -= self.nodes.remove(&former).map_or(0, |node| node.kept_bytes);
         }
@@ -152,8 +154,8 @@ impl Backing {
         Ok(attributes(&self.descriptor(file)?.metadata().map_err(errno_of)?))
     }
 
-    /// Returns whether the backing is in a mount whose process has died. Uses `statfs`, which the kernel
-    /// never caches.
+    /// Returns whether the backing directory is in a mount whose process has died. Uses `statfs`, which the
+    /// kernel never caches.
     pub fn is_dead(&mut self) -> bool {
         matches!(self.descriptor(FileId::ROOT).and_then(fs::fstatvfs), Err(Errno::NOTCONN))
     }
@@ -213,7 +215,8 @@ impl Backing {
         mode: u32,
         owner: (u32, u32),
     ) -> Result<Option<File>> {
-        // The file gets its set-id bits only once it belongs to the caller.
+        // Create the file without its set-id bits. They are added only after the calling program's user has
+        // been made the owner.
         let permissions = Mode::from_raw_mode(mode & !SET_ID);
         let above = self.descriptor(directory)?;
         let mut opened = None;
@@ -246,8 +249,8 @@ impl Backing {
         if !metadata.is_symlink() && (wanted.uid.is_some() || metadata.mode() & 0o7777 != mode) {
             wanted.mode = Some(mode);
         }
-        // Ignore errors: the entry exists, so the call has succeeded (CH-1), even on a backing without modes
-        // or owners.
+        // Ignore errors: the entry exists, so the call has succeeded (CH-1), even if the backing file system
+        // does not support modes or owners.
         let _ = self.set(file, &wanted);
         Ok(opened)
     }
@@ -301,8 +304,8 @@ impl Backing {
         }
     }
 
-    /// Records that the file has lost its name. The caller must have requested the file's descriptor before
-    /// removing the name.
+    /// Records that the file has been unlinked. The caller must have requested the file's descriptor before
+    /// unlinking it.
     pub fn unname(&mut self, file: FileId, now: Duration) {
         let Some(node) = self.nodes.get_mut(&file) else { return };
         let metadata = node.descriptor.as_ref().and_then(|descriptor| descriptor.metadata().ok());
@@ -364,7 +367,8 @@ fn open_name(directory: &File, name: &OsStr) -> Result<(File, Metadata)> {
     Ok((opened, metadata))
 }
 
-/// Appends and truncations are done here, and not by the backing.
+/// Returns the flags with which to open a backing file. The append and truncate flags are dropped, because
+/// this process implements appends and truncation itself.
 fn open_flags(asked: OFlags) -> OFlags {
     let access = if writes(asked) { OFlags::RDWR } else { OFlags::RDONLY };
     access | asked & OFlags::SYNC | OFlags::CLOEXEC

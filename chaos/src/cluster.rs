@@ -1,4 +1,5 @@
-//! Uses a cluster as the backing. A child process mounts the cluster, and the mount is detached immediately.
+//! Uses an EggsFS cluster as the backing directory. A child process mounts the cluster, and the mount is
+//! detached immediately.
 //!
 //! After that, the mount is reachable only through this process's descriptors. However this process exits,
 //! the mount ends too, and leaves nothing to clean up.
@@ -47,8 +48,8 @@ impl PrivateMount {
         Ok((PrivateMount { child, _output: output }, root.at(mountpoint)?))
     }
 
-    /// Waits a limited time for the process to store any remaining data. All descriptors of the mount must be
-    /// closed.
+    /// Waits a limited time for the mount's child process to store any remaining data and exit. All
+    /// descriptors of the mount must already be closed.
     pub fn finish(mut self) {
         let began = Instant::now();
         while matches!(self.child.try_wait(), Ok(None)) && began.elapsed() < TIMEOUT {

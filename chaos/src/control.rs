@@ -1,5 +1,5 @@
-//! The operations that commands perform on the server of a backing: run it, mount through it, reconfigure it,
-//! and unmount.
+//! The operations that commands perform on the server process of a backing directory: run the server, mount
+//! through it, reconfigure it, and unmount.
 
 use std::fs::File;
 use std::io;
@@ -22,7 +22,7 @@ use crate::{Joined, LogPlace, MountOptions, Stop, mountpoints};
 const START: Duration = Duration::from_secs(180);
 const RETRY_EVERY: Duration = Duration::from_millis(5);
 
-/// The backing to mount.
+/// The storage that a chaos mount mirrors (its backing): a local directory, or a directory in a cluster.
 pub enum Source<'a> {
     Folder(&'a Path),
     /// A directory in a cluster. All callers that refer to the same directory of the same cluster must use
@@ -55,11 +55,11 @@ impl Source<'_> {
     }
 }
 
-/// Runs the server of a backing until its last mount has ended or `stop` returns true. Returns immediately if
-/// another process is already the server.
+/// Runs the server process of a backing directory until its last mount has ended or `stop` returns true.
+/// Returns immediately if another process already serves that directory.
 ///
 /// # Errors
-/// The backing cannot be opened.
+/// The backing directory cannot be opened.
 pub fn serve(source: &Source<'_>, stop: Stop<'_>) -> Result<()> {
     // Start a new session, so that terminal signals reach only the foreground command.
     let _ = rustix::process::setsid();
@@ -90,8 +90,9 @@ pub struct Connection {
     wire: ControlConnection,
 }
 
-/// Mounts a backing. If the backing has no server yet, `server` builds the command that calls [`serve`]. With
-/// `foreground`, the mount ends with the connection, however this process exits.
+/// Mounts a backing directory. If no server process serves that directory yet, `server` builds the command
+/// that calls [`serve`]. With `foreground`, the mount ends when the connection to the server closes, however
+/// this process exits.
 ///
 /// # Errors
 /// A path is unsuitable, or the kernel rejects the mount.
@@ -201,7 +202,8 @@ pub fn unmount(typed: &Path) -> Result<bool> {
     let Some(mounted) = mountpoints::at(&mountpoint)? else { return Ok(false) };
     let watch = ask(&mounted.source, &ControlCommand::Watch { mountpoint }, ANSWER, &|| false).ok().flatten();
     if let (false, Some((_, mut wire))) = (mountpoints::detach(&mounted)?, watch) {
-        // Wait for the server, so that all written data is in the backing and the log is complete.
+        // Wait for the server's reply, so that all written data is in the backing directory and the log is
+        // complete.
         let _ = wire.receive::<Response>(TIMEOUT, &|| false);
     }
     Ok(true)
@@ -218,7 +220,8 @@ pub fn set(path: &Path, settings: &Settings) -> Result<Joined> {
     }
 }
 
-/// Brings the views of all clients up to date, for the backing whose mount contains `path`.
+/// Brings the views of all clients up to date, for the backing directory of the chaos mount that contains
+/// `path`.
 ///
 /// # Errors
 /// Same as [`set`].
@@ -229,7 +232,8 @@ pub fn settle(path: &Path) -> Result<()> {
     }
 }
 
-/// Settles every mount at or below `base`, except dead mounts and other users' mounts.
+/// Brings the clients' views up to date (settles them) in every chaos mount at or below `base`, except mounts
+/// whose server has died and other users' mounts.
 ///
 /// # Errors
 /// There is no mount to settle.
@@ -260,8 +264,8 @@ fn ask_mount(path: &Path, order: impl FnOnce(PathBuf) -> ControlCommand) -> Resu
         .ok_or_else(|| Error::at(path, "its server has died; `eggsctl chaos umount` removes the mount"))
 }
 
-/// Sends an order to a server and waits for the response. Returns `None` if there is no server, or it has
-/// exited meanwhile.
+/// Sends a control command to a server and waits for the response. Returns `None` if there is no server, or
+/// it has exited meanwhile.
 fn ask(
     name: &str,
     order: &ControlCommand,

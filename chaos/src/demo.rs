@@ -13,7 +13,7 @@ const TIMEOUT_MS: u64 = 300_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Demo {
-    /// Shows the real state and the views of two clients side by side.
+    /// Shows the real state of the files and the stale views of two clients side by side.
     Race,
     /// Two clients create the same Python environment.
     Venv,

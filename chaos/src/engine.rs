@@ -23,7 +23,7 @@ use crate::request::{KernelOperation, KernelReply, KernelRequest, MountId};
 const WAITING_REQUESTS_MAX: usize = 4096;
 /// How often the callers of waiting requests are checked for signals.
 const SIGNALS_EVERY: Duration = Duration::from_millis(50);
-/// How often removed files are released while there are no requests.
+/// How often the descriptors that keep removed files open are closed while there are no requests.
 const IDLE_EVERY: Duration = Duration::from_secs(1);
 const SIGKILL: u64 = 1 << 8;
 
@@ -31,10 +31,10 @@ const SIGKILL: u64 = 1 << 8;
 struct WaitingRequest {
     request: KernelRequest<'static>,
     reply: ChaosReply,
-    /// The time at which the request's latency has elapsed.
+    /// The time at which the request's simulated latency has elapsed.
     due: Instant,
-    /// Whether the caller had a pending signal at the last check. A signal must be seen twice, because
-    /// another thread may handle it.
+    /// Whether the calling process had a pending signal at the last check. A signal interrupts the request
+    /// only if two consecutive checks see it, because another thread of that process may handle it.
     was_signalled: bool,
 }
 
@@ -55,11 +55,12 @@ pub(crate) struct Engine {
     schedule: Option<Schedule>,
     /// The time at which a replay last served a request.
     last_turn: Instant,
-    /// A reference point for the core's clock: its reading, and the instant of that reading.
+    /// A reference point for the simulation's clock: a simulated time, and the real instant that corresponds
+    /// to it.
     clock: (Duration, Instant),
-    /// Requests that wait for their latency or their turn.
+    /// Requests that wait for their simulated latency to pass, or for their turn in a replay.
     held: Vec<WaitingRequest>,
-    /// Requests that wait for a lock, oldest first.
+    /// Requests that wait for a file lock, oldest first.
     blocked: Vec<WaitingRequest>,
     signals_checked: Instant,
 }
@@ -112,8 +113,8 @@ impl SharedEngine {
         }
     }
 
-    /// Removes and returns the engine, which keeps the backing open. Waiting requests and all later requests
-    /// fail.
+    /// Removes and returns the engine, which still has the backing directory open. Waiting requests and all
+    /// later requests fail.
     pub fn close(&self) -> Option<Engine> {
         let mut engine = self.engine.lock().take()?;
         engine.held.clear();
@@ -149,8 +150,8 @@ impl Engine {
                 self.held.push(WaitingRequest::new(request, reply, Duration::ZERO));
                 return self.take_turns();
             }
-            // An unexpected release is not a divergence, because the recorded run may have ended before its
-            // last releases arrived.
+            // An unexpected `release` request is not a divergence from the trace, because the recorded run
+            // may have ended before its last releases arrived.
             if asked.op != Op::Release {
                 self.depart(request.caller.mount, &asked);
             }
@@ -179,7 +180,7 @@ impl Engine {
         filesystem.world.latency(&call(request, &paths.iter().map(PathBuf::as_path).collect::<Vec<_>>(), now))
     }
 
-    /// Serves the held requests whose turn it is.
+    /// Serves the queued requests that are next in the replayed trace.
     fn take_turns(&mut self) {
         while let Some(schedule) = &self.schedule {
             let is_next = |kept: &WaitingRequest| schedule.is_next(&self.asked(&kept.request));
@@ -191,8 +192,8 @@ impl Engine {
         }
     }
 
-    /// Ends the replay, because the program sent a request that differs from the trace. From then on,
-    /// behaviour is determined by the seed.
+    /// Ends the replay, because the program sent a request that differs from the trace. From then on, delays
+    /// and failures are determined by the random seed.
     fn depart(&mut self, mount: MountId, asked: &Asked) {
         let Some(schedule) = self.schedule.take() else { return };
         let recorded = schedule.next().map_or_else(|| "has ended".to_owned(), |next| format!("has `{next}`"));

@@ -1,4 +1,5 @@
-//! Answers one request: reads or changes the backing, and lets the core decide what the client sees.
+//! Answers one request: reads or changes the backing directory, and lets the simulation core decide what the
+//! client sees.
 
 mod contents;
 mod names;
@@ -49,7 +50,7 @@ impl Filesystem {
         Filesystem { backing, world, handles: HashMap::new(), handles_made: 0, sillies: BTreeMap::new() }
     }
 
-    /// Answers a request, injecting the failures that the client's settings call for.
+    /// Answers a request, injecting the failures that the client's settings require.
     pub fn answer(&mut self, call: &Call<'_>, request: &KernelRequest<'_>) -> Result<KernelReply> {
         let can_fail = match request.what {
             KernelOperation::Close { handle, .. } => writes(self.handle(handle)?.flags),
@@ -73,8 +74,8 @@ impl Filesystem {
         answer
     }
 
-    /// Performs a request, and then fails it with `errno`. A request that has no effect keeps its own answer,
-    /// and the injection is not reported.
+    /// Performs a request, and then fails it with `errno`. If the request had no effect, its real result is
+    /// returned instead, and no injected failure is reported.
     fn perform_and_fail(
         &mut self,
         call: &Call<'_>,
@@ -168,7 +169,7 @@ impl Filesystem {
         }
     }
 
-    /// Drops the state that no client can see any more.
+    /// Drops the old data and removed files that no client can see any more.
     pub fn expire(&mut self, now: Duration) {
         for gone in self.backing.trim(now, self.world.expire(now)) {
             self.world.forget(gone);

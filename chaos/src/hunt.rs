@@ -1,4 +1,5 @@
-//! Searches for a seed with which a command fails, shrinks that failure, and replays it.
+//! Searches for a random seed with which a command fails, reduces (shrinks) that failure to the faults that
+//! it needs, and replays it.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -17,49 +18,49 @@ use crate::trial::{BACKING, Ending, OUTPUT, RunsDirectory, TRACE, Trial, Verdict
 pub const CLIENTS_MAX: usize = 26;
 /// Number of times that a failure is replayed, to measure how reproducible it is.
 pub const REPLAYS: usize = 5;
-/// After this time, shrinking starts no more runs.
+/// Time limit for minimizing (shrinking) a failure. No more runs are started after it.
 const SHRINK_TIME: Duration = Duration::from_secs(300);
 /// Maximum number of lines of a failed command's output that are shown.
 const TAIL_LINES: usize = 15;
 const TAIL_BYTES: u64 = 4096;
 
-/// A search for a failure.
+/// The settings of a search for a random seed with which a command fails.
 #[derive(Debug, Clone)]
 pub struct Hunt {
     pub command: Vec<OsString>,
-    /// The settings for all clients. Their seed is the first seed to try, and later runs use the following
-    /// seeds.
+    /// The fault-injection settings for all clients. The seed in these settings is tried first, and later
+    /// runs use the following seeds.
     pub knobs: Knobs,
     pub seeds: u64,
     /// Number of clients, at most [`CLIENTS_MAX`].
     pub clients: usize,
     /// Whether the command runs once in every mount.
     pub each: bool,
-    /// The directory that is copied to initialize each backing.
+    /// The directory that is copied to initialize the backing directory of each run.
     pub from: Option<PathBuf>,
     /// Time after which a run counts as failed.
     pub timeout: Duration,
     pub shrinks: bool,
-    /// The directory for the runs. Defaults to the temporary directory.
+    /// The directory in which each run's files are created. Defaults to the temporary directory.
     pub work_dir: Option<PathBuf>,
 }
 
-/// A progress report from a running hunt.
+/// A progress report from a running search for a failing seed.
 #[derive(Debug, Clone, Copy)]
 pub enum Event<'a> {
     /// The command passed on a plain mirror, with no faults injected.
     MirrorPassed,
     /// The command has passed with this seed.
     Passed { seed: u64 },
-    /// The command failed with this seed. `causes` is the number of causes to shrink, and `output` is the end
-    /// of the command's output.
+    /// The command failed with this seed. `causes` is the number of stale answers and injected failures that
+    /// remain to be minimized, and `output` is the end of the command's output.
     Failed { seed: u64, verdict: Verdict, causes: usize, output: &'a str },
 }
 
-/// The result of a hunt.
+/// The result of a search for a failing seed.
 #[derive(Debug, Clone)]
 pub enum Outcome {
-    /// The command fails on a plain mirror too.
+    /// The command fails even when no faults are injected.
     Broken { verdict: Verdict, output: String },
     /// The command passed with all seeds. `stale` is the total number of stale or failed answers.
     Nothing { stale: u64 },
@@ -67,10 +68,11 @@ pub enum Outcome {
     Found(Finding),
 }
 
-/// A failure whose backing and trace are kept.
+/// A failure that the search has found. The backing directory and the trace of the failing run are kept.
 #[derive(Debug, Clone)]
 pub struct Finding {
-    /// The stale answers that remain after shrinking, as they appear in the log.
+    /// The stale answers that remain after the failure has been minimized (shrunk), as they appear in the
+    /// log.
     pub answers: Vec<String>,
     /// Whether each of `answers` was shown to be necessary for the failure.
     pub is_smallest: bool,
@@ -82,10 +84,11 @@ pub struct Finding {
 }
 
 impl Hunt {
-    /// Runs the command on a plain mirror, and then with each seed until it fails.
+    /// Runs the command once without injected faults, and then with each seed until it fails.
     ///
     /// # Errors
-    /// A run could not be set up, or `stop` interrupted the hunt. Any failure that was already found is kept.
+    /// A run could not be set up, or `stop` interrupted the search. Any failure that was already found is
+    /// kept.
     pub fn run(&self, stop: Stop<'_>, report: &mut dyn FnMut(Event<'_>)) -> Result<Outcome> {
         let from = self.from.as_deref().map(directory).transpose()?;
         let mut workplace = RunsDirectory::new(self.work_dir.as_deref(), from.as_deref())?;
@@ -133,7 +136,8 @@ impl Hunt {
         Ok(Outcome::Nothing { stale })
     }
 
-    /// Shrinks a failure, and replays the result. The runs take place in `folder`.
+    /// Reduces a failure to the faults that it needs, and replays the result. The runs take place in
+    /// `folder`.
     fn examine(&self, mut failure: FailedRun, folder: &Path, stop: Stop<'_>) -> Result<Finding> {
         let again = |recording: &Recording, causes| {
             let mut trial = replay_of(recording.clone(), &self.command, false);
@@ -142,7 +146,7 @@ impl Hunt {
         };
         let began = Instant::now();
         let shrunk = folder.with_file_name("shrunk");
-        // `Err(None)` ends the shrinking, but not the hunt.
+        // `Err(None)` stops minimizing the failure early, but is not an error for the search as a whole.
         let searched = shrink(failure.recording.causes(), |causes| {
             if !self.shrinks || failure.recording.is_cut || began.elapsed() > SHRINK_TIME {
                 return Err(None);

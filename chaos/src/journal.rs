@@ -1,4 +1,4 @@
-//! Records requests: one trace for the backing, and a log for each mount.
+//! Records requests in one trace for the whole backing directory, and in a log for each mount.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -90,15 +90,15 @@ pub(crate) type Trace = (PathBuf, File);
 pub(crate) struct RequestJournal {
     trace: Option<Trace>,
     pub logs: BTreeMap<MountId, MountLog>,
-    /// Number of answers that were stale or failed.
+    /// Number of replies that contained stale data or an injected failure.
     pub stale: u64,
     /// The error that ended the trace early.
     pub broken: Option<Error>,
 }
 
 impl RequestJournal {
-    /// Opens the file for a trace without changing its contents. Returns `None` if this trace is already
-    /// being written.
+    /// Opens the file for a trace without changing its contents. Returns `None` if a trace is already being
+    /// written to this path.
     pub fn open_trace(&self, path: &Path) -> Result<Option<Trace>> {
         match &self.trace {
             Some((present, _)) if present == path => Ok(None),
@@ -115,7 +115,7 @@ impl RequestJournal {
 
     /// Truncates the file, and writes the trace to it from now on.
     pub fn begin_trace(&mut self, trace: Trace) {
-        // A pipe or a device cannot be truncated, and need not be.
+        // Ignore errors, because a pipe or a device cannot be truncated, and need not be.
         let _ = trace.1.set_len(0);
         self.trace = Some(trace);
     }
@@ -138,7 +138,7 @@ impl RequestJournal {
         }
     }
 
-    /// Records a request with the reasons for its answer (CH-3).
+    /// Records a request, with the reasons why its answer differs from what a local disk would return (CH-3).
     pub fn request(&mut self, mount: MountId, record: Record) {
         self.stale += u64::from(record.reasons.iter().any(|reason| reason.cause.is_some()));
         if let Some(log) = self.logs.get_mut(&mount) {

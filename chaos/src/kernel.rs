@@ -29,11 +29,11 @@ use crate::request::{KernelOperation, KernelRequest, NewNodeKind, RequestOrigin,
 const READ_LOCK: i32 = 0;
 const WRITE_LOCK: i32 = 1;
 const UNLOCK: i32 = 2;
-/// Maximum number of background requests. The kernel sends releases in the background and holds them back
-/// beyond this limit, which would let later requests overtake them.
+/// Maximum number of background FUSE requests. The kernel sends `release` requests in the background and
+/// delays any beyond this limit, which would let later requests overtake them.
 const BACKGROUND_MAX: u16 = 1024;
 
-/// One mount, as the kernel sees it.
+/// The FUSE file system of one chaos mount, which receives the kernel's requests.
 #[derive(Debug)]
 pub(crate) struct ChaosFuse {
     pub engine: Arc<SharedEngine>,
@@ -48,7 +48,8 @@ impl ChaosFuse {
         let mut config = fuser::Config::default();
         config.mount_options =
             vec![MountOption::FSName(source.to_owned()), MountOption::CUSTOM(format!("subtype={SUBTYPE}"))];
-        // A single-user mount needs no kernel permission checks, because the backing performs them.
+        // A single-user mount needs no kernel permission checks, because the backing file system performs
+        // them.
         if self.caller.allow_other {
             config.mount_options.push(MountOption::DefaultPermissions);
             config.acl = SessionACL::All;
@@ -118,7 +119,8 @@ fn timespec(time: Option<TimeOrNow>) -> Timespec {
 }
 
 impl fuser::Filesystem for ChaosFuse {
-    /// Not supported, because the engine polls the callers' signals itself.
+    /// FUSE interrupts are not supported, because the engine polls the calling processes for pending signals
+    /// itself.
     fn interrupt(&self, _: &fuser::Request, _: fuser::RequestId) -> Result<(), fuser::Errno> {
         Err(fuser::Errno::ENOSYS)
     }
@@ -166,7 +168,8 @@ impl fuser::Filesystem for ChaosFuse {
         reply: ReplyAttr,
     ) {
         let times = Timestamps { last_access: timespec(accessed), last_modification: timespec(modified) };
-        // A truncation updates the times by itself, even for a user who may not set them.
+        // Ignore the times that come with a truncation, because the truncation updates them by itself, even
+        // for a user who may not set them explicitly.
         let times = (size.is_none() && accessed.or(modified).is_some()).then_some(times);
         let wanted = RequestedAttributes { mode, uid, gid, size, times };
         let what = KernelOperation::SetAttr { handle: handle.map(|handle| handle.0), wanted };

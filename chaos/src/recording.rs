@@ -13,18 +13,20 @@ use crate::hunt::CLIENTS_MAX;
 const LINE_BYTES_MAX: u64 = 1 << 20;
 /// Maximum number of trace lines. A replay keeps all requests in memory, at about 200 bytes each.
 pub(crate) const LINES_MAX: usize = 5_000_000;
-/// Ten years. Sums of recorded times must not overflow.
+/// Maximum timestamp in a trace: ten years, in microseconds. The limit keeps sums of recorded times from
+/// overflowing.
 const TIME_US_MAX: u64 = 10 * 365 * 24 * 3600 * 1_000_000;
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Recording {
     pub plan: Plan,
-    /// Client and knobs of each mount.
+    /// The client name and fault-injection settings of each mount.
     pub mounts: Vec<(String, Knobs)>,
     pub schedule: Schedule,
     /// Whether only the first [`LINES_MAX`] lines were read. Such a recording cannot be replayed.
     pub is_cut: bool,
-    /// The last answer for each cause, which is the closest to a failure: its line number and its log text.
+    /// For each cause of stale or failed answers, the line number and log text of its last answer, which is
+    /// the one closest to the command's failure.
     causes: BTreeMap<Cause, (usize, String)>,
 }
 
@@ -48,7 +50,8 @@ impl Recording {
                 }
                 Line::Run(plan) => recording.plan = plan,
                 Line::Mount { client, knobs } => recording.mounts.push((client, knobs)),
-                // The replayed command repeats these itself.
+                // Skip setting changes and `settle` calls, because the replayed command issues them again
+                // itself.
                 Line::Set { .. } | Line::Settle => {}
                 Line::Request(record) if record.time_us > TIME_US_MAX => {
                     return Err(wrong(&"its timestamp is out of range"));
@@ -77,7 +80,7 @@ impl Recording {
         self.causes.keys().copied().collect()
     }
 
-    /// One stale or failed answer for each cause, in their order.
+    /// Returns the log text of one stale or failed answer for each cause, in trace order.
     pub fn answers(&self) -> Vec<String> {
         let in_order: BTreeSet<_> = self.causes.values().collect();
         in_order.into_iter().map(|(_, answer)| answer.clone()).collect()

@@ -19,8 +19,8 @@ pub(crate) struct RequestOrigin {
     pub client: ClientId,
     /// The id of the calling thread.
     pub pid: u32,
-    /// Whether other users may use the mount. If so, the kernel checks their permissions instead of the
-    /// backing.
+    /// Whether other users may use the mount. If so, the kernel checks their permissions, which is otherwise
+    /// left to the backing file system.
     pub allow_other: bool,
 }
 
@@ -38,25 +38,27 @@ pub(crate) struct KernelRequest<'a> {
 pub(crate) enum KernelOperation {
     /// Looks up a name.
     Lookup { name: OsString },
-    /// Creates a name. `owner` is the user and group of the calling program.
+    /// Creates a file, directory or other node under a new name. `owner` is the user and group of the calling
+    /// program.
     Make { name: OsString, new: NewNodeKind, mode: u32, owner: (u32, u32) },
-    /// Gives `target` one more name.
+    /// Creates a hard link to `target`.
     Link { name: OsString, target: FileId },
     /// unlink(2) or rmdir(2).
     Remove { name: OsString, is_directory: bool },
-    /// Renames a name. `to` is the directory of the new name.
+    /// Renames a directory entry. `to` is the directory of the new name.
     Rename { name: OsString, to: FileId, new_name: OsString, flags: RenameFlags },
-    /// Lists a directory. `offset` counts names, and at offset 0 the directory is read again.
+    /// Lists a directory. `offset` is the number of entries to skip. At offset 0, the directory is read
+    /// again.
     List { handle: u64, offset: u64 },
     /// Gets attributes. `handle` is set if the kernel asks about an open file.
     Stat { handle: Option<u64> },
     /// Sets attributes. Setting the size is a truncation.
     SetAttr { handle: Option<u64>, wanted: RequestedAttributes },
-    /// access(2), which the backing answers.
+    /// access(2), which is passed through to the backing directory.
     Access(rustix::fs::Access),
-    /// The target of a symbolic link.
+    /// Reads the target of a symbolic link.
     ReadLink,
-    /// Gets the space usage of the backing.
+    /// Gets the space usage of the backing file system.
     StatFs,
     /// Opens a file or a directory.
     Open(OFlags),
@@ -68,11 +70,11 @@ pub(crate) enum KernelOperation {
     Allocate { handle: u64, offset: u64, length: u64, flags: FallocateFlags },
     /// fsync(2), or fdatasync(2) with `only_data`.
     Sync { handle: u64, only_data: bool },
-    /// One descriptor is closed.
+    /// Closes one descriptor of an open file.
     Close { handle: u64, owner: u64 },
     /// The last descriptor of an open file was closed.
     Release { handle: u64 },
-    /// Asks for a lock that conflicts with this one.
+    /// Asks whether an existing lock conflicts with the given lock, and returns that existing lock.
     TestLock(Lock),
     /// Takes a lock. On a conflict, the request waits if `waits` is set, and otherwise fails with `EAGAIN`.
     Lock { lock: Lock, waits: bool },
@@ -87,7 +89,7 @@ pub(crate) enum KernelOperation {
 /// The kind of node that a request creates.
 #[derive(Debug)]
 pub(crate) enum NewNodeKind {
-    /// A file that is also opened.
+    /// A regular file, which the same request also opens with these flags.
     File(OFlags),
     Directory,
     Symlink(PathBuf),
@@ -97,7 +99,7 @@ pub(crate) enum NewNodeKind {
     },
 }
 
-/// The attributes that are set.
+/// The attributes that a request wants to change. `None` leaves an attribute unchanged.
 #[derive(Debug, Default)]
 pub(crate) struct RequestedAttributes {
     pub mode: Option<u32>,
@@ -142,7 +144,7 @@ impl KernelOperation {
         }
     }
 
-    /// The name in the directory of the request.
+    /// Returns the name of the directory entry that the operation refers to, if there is one.
     pub fn name(&self) -> Option<&OsString> {
         match self {
             KernelOperation::Lookup { name }
@@ -188,7 +190,7 @@ pub(crate) enum KernelReply {
     Opened(u64),
     Bytes(Vec<u8>),
     Written(usize),
-    /// The names from this offset on.
+    /// The offset in a directory listing, and the entries from that offset on.
     Names(u64, Vec<(OsString, Entry)>),
     Space(StatVfs),
     /// The conflicting lock, if any.

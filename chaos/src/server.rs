@@ -42,8 +42,8 @@ const LAST_REQUESTS: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct MountOptions {
     pub mountpoint: PathBuf,
-    /// The client name. Mounts with the same name share caches and knobs. Mounts without a name get a
-    /// numbered one.
+    /// The client name. Mounts with the same name share their caches and fault-injection settings. A mount
+    /// without a name gets a numbered one.
     pub client: Option<String>,
     pub knobs: Knobs,
     pub allow_other: bool,
@@ -53,7 +53,7 @@ pub struct MountOptions {
     pub trace: Option<PathBuf>,
 }
 
-/// A client that has a mount.
+/// Describes the simulated client that a mount belongs to.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Joined {
     pub client: String,
@@ -80,7 +80,7 @@ pub fn parse_client(text: &str) -> Result<String, String> {
 struct ServerMountTable {
     live: BTreeMap<MountId, (ClientId, Mounted)>,
     made: u64,
-    /// Whether the last mount has left, so that no other may join.
+    /// Whether the last mount has been unmounted, after which the server accepts no new mounts.
     is_ending: bool,
 }
 
@@ -101,12 +101,14 @@ pub(crate) struct ChaosServer {
     /// Lock order: this mutex is locked before the engine, never after.
     mounts: Mutex<ServerMountTable>,
     left: Condvar,
-    /// Whether the process exits after the last mount. The process of a run keeps going.
+    /// Whether the process exits after its last mount is unmounted. A process that runs a command under test
+    /// keeps running.
     ends_process: bool,
 }
 
 impl ChaosServer {
-    /// Serves a backing until [`ChaosServer::close`]. `name` is the name of the listener's socket.
+    /// Serves the backing directory `root` until [`ChaosServer::close`] is called. `name` is the name of the
+    /// listener's socket.
     pub fn start(
         root: File,
         name: String,
@@ -140,13 +142,14 @@ impl ChaosServer {
         is_wanted(&mounts)
     }
 
-    /// Waits up to `limit` for the last mount to leave. Returns true if it has left, or if `is_late` is set
-    /// and no mount has joined.
+    /// Waits up to `limit` for the last mount to be unmounted. Returns true if that has happened, or if
+    /// `is_late` is set and no mount was ever added.
     pub fn has_ended(&self, limit: Duration, is_late: bool) -> bool {
         self.wait(limit, |mounts| mounts.is_ending || (is_late && mounts.live.is_empty()))
     }
 
-    /// Adds a mount. Returns `None` if the server is stopping, in which case the next server must mount it.
+    /// Adds a mount. Returns `None` if the server is stopping, in which case the caller must retry with a new
+    /// server.
     pub fn mount(
         self: &Arc<ChaosServer>,
         options: &MountOptions,
@@ -199,7 +202,8 @@ impl ChaosServer {
         let session = kernel.mount(&self.name, mountpoint).at(mountpoint)?;
         let mounted = mountpoints::at(mountpoint)?
             .ok_or_else(|| Error::at(mountpoint, "it was unmounted immediately"))?;
-        // The client joins only now, so that a mount that fails changes nothing for the others.
+        // Add the client to the simulation only after the mount has succeeded, so that a failed mount changes
+        // nothing for the other clients.
         let mut engine = self.engine.lock()?;
         join(&mut engine, &name, knobs, trace);
         engine.journal.logs.insert(mount, log);
@@ -230,8 +234,8 @@ impl ChaosServer {
         self.left.notify_all();
     }
 
-    /// Unmounts all mounts, closes the socket and takes the engine out. Programs that still use a mount get
-    /// errors from then on.
+    /// Unmounts all mounts, closes the socket, and removes and returns the engine. Programs that still use a
+    /// mount get errors from then on.
     pub fn close(&self) -> Option<Engine> {
         let _ = rustix::net::shutdown(&self.listener, rustix::net::Shutdown::Both);
         let live: Vec<Mounted> = {
@@ -304,7 +308,8 @@ impl ChaosServer {
         }
     }
 
-    /// Waits until a mount has ended. If the process exits with that mount, the wait lasts until the exit.
+    /// Waits until a mount has ended. If this server process exits when that mount ends, the wait lasts until
+    /// the process exits.
     fn linger(&self, mount: Option<MountId>) {
         self.wait(TIMEOUT, |mounts| {
             !(mounts.is_ending && self.ends_process)
@@ -344,7 +349,8 @@ impl ChaosServer {
     }
 }
 
-/// Adds a client, or updates its knobs. A new trace begins with a line for each existing client.
+/// Adds a client, or updates its fault-injection settings. A new trace begins with a line for each existing
+/// client.
 fn join(engine: &mut Engine, name: &str, knobs: &Knobs, trace: Option<Trace>) {
     let world = &mut engine.filesystem.world;
     let journal = &mut engine.journal;

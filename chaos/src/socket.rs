@@ -35,9 +35,9 @@ pub(crate) enum ControlCommand {
     /// Keeps the connection open until this mount has ended. If it was the last mount, also waits for the
     /// server to end.
     Watch { mountpoint: PathBuf },
-    /// Changes the knobs of the client that has this mount.
+    /// Changes the fault-injection settings of the client that has this mount.
     Set { mountpoint: PathBuf, settings: Settings },
-    /// Makes the views of all clients current.
+    /// Brings all clients' views up to date with the backing directory.
     Settle,
 }
 
@@ -49,9 +49,10 @@ pub(crate) enum Response {
     Log(String),
 }
 
-/// Returns the name of the socket for a backing. The mount table shows it as the source of each mount.
+/// Returns the name of the control socket for a backing directory. The mount table shows this name as the
+/// source of each mount.
 pub(crate) fn name(backing: &str) -> String {
-    // A server can mount only in its own namespace.
+    // The name includes the mount namespace, because a server can mount only in its own namespace.
     format!("chaos-{}-{:x}-{backing}", geteuid().as_raw(), mount_namespace("self").unwrap_or(0))
 }
 

@@ -1,4 +1,5 @@
-//! One run of a command, on a fresh backing with its own mounts. This process acts as their server.
+//! One run of a command, on a fresh backing directory with its own mounts. This process acts as the server
+//! for those mounts.
 
 use std::ffi::OsString;
 use std::fmt;
@@ -52,7 +53,7 @@ impl fmt::Display for Verdict {
 #[derive(Debug, Clone)]
 pub struct Ending {
     pub verdict: Verdict,
-    /// How many answers were stale or failed.
+    /// Number of replies that contained stale data or an injected failure.
     pub stale: u64,
     /// The point at which a replay deviated from its trace, if it did.
     pub departure: Option<String>,
@@ -64,7 +65,7 @@ pub struct Ending {
 pub(crate) struct Trial<'a> {
     pub command: &'a [OsString],
     pub plan: Plan,
-    /// Client and knobs of each mount.
+    /// The client name and fault-injection settings of each mount.
     pub mounts: Vec<(String, Knobs)>,
     pub schedule: Option<Schedule>,
     /// Whether the command writes to this process's output instead of a file.
@@ -78,8 +79,8 @@ impl Trial<'_> {
         let backing = folder.join(BACKING);
         fs::create_dir_all(&backing).at(&backing)?;
         self.plan.from.as_ref().map_or(Ok(()), |from| copy(from, &backing))?;
-        // Do not name the socket after the backing's inode, because the next run may reuse that inode before
-        // this socket is closed.
+        // Do not name the socket after the backing directory's inode, because the next run may reuse that
+        // inode before this socket is closed.
         let name = socket::name(&format!("run-{}-{}", std::process::id(), random_seed()));
         let root = open_root(&backing).at(&backing)?;
         let listener = socket::listen(&name).at(&name)?;
@@ -146,8 +147,8 @@ impl Trial<'_> {
                 let is_path = program.as_encoded_bytes().contains(&b'/');
                 let program =
                     if is_path { std::path::absolute(program).at(program)?.into() } else { program.clone() };
-                // A child holds this server's descriptors until its exec, so it may enter the mount only
-                // afterwards.
+                // Change into the mount from a shell, after the exec. Until its exec, a child holds copies of
+                // this server's descriptors, and must not enter the mount.
                 command.args(["-c", r#"cd "$CHAOS_MOUNT" && exec "$@""#, "sh"]).arg(program);
                 command.env("CHAOS_MOUNT", mountpoint).env("CHAOS_CLIENT", number.to_string());
             }
@@ -167,7 +168,7 @@ impl Trial<'_> {
         Ok(())
     }
 
-    /// Waits until all children have passed, or one has failed.
+    /// Waits until all child processes have exited successfully, or one has failed.
     fn wait(
         &self,
         children: &[Child],
@@ -204,10 +205,11 @@ fn verdict(child: &Child) -> Result<Option<Verdict>> {
     }))
 }
 
-/// Kills all processes that the command has left, and unmounts.
+/// Kills all processes of the command that are still running, and unmounts the run's mounts.
 fn end(children: &mut Vec<Child>, server: &ChaosServer) -> Option<Engine> {
     children.iter().for_each(|child| _ = kill_process_group(Pid::from_child(child), Signal::KILL));
-    // A program that is blocked on a request exits only after it gets a reply.
+    // Close the server before waiting, because a killed program that is blocked on a request exits only after
+    // it gets a reply.
     let engine = server.close();
     let began = Instant::now();
     children.retain_mut(|child| matches!(child.try_wait(), Ok(None)));
@@ -234,7 +236,8 @@ fn copy(from: &Path, backing: &Path) -> Result<()> {
     }
 }
 
-/// A directory for the folders of runs. Removed on drop unless `is_kept` is set.
+/// A directory that contains one subdirectory for each run of the command. Removed on drop unless `is_kept`
+/// is set.
 #[derive(Debug)]
 pub(crate) struct RunsDirectory {
     pub path: PathBuf,
@@ -242,8 +245,8 @@ pub(crate) struct RunsDirectory {
 }
 
 impl RunsDirectory {
-    /// Creates the directory in `above`, or in the temporary directory. `from` is the directory that the
-    /// backings will be copied from.
+    /// Creates the directory in `above`, or in the temporary directory. `from` is the directory that will be
+    /// copied to initialize each run's backing directory.
     pub fn new(above: Option<&Path>, from: Option<&Path>) -> Result<RunsDirectory> {
         let above =
             mountpoints::outside_mounts(&above.map_or_else(std::env::temp_dir, Path::to_owned), None)?;

@@ -20,8 +20,8 @@ impl Client {
         ClientBuilder::default()
     }
 
-    /// Returns the credentials that this client uses to recognise its cluster, and the pass that it presents.
-    /// `eggsctl dashboard` uses them for a request of its own.
+    /// Returns the credentials that this client uses to recognise its cluster, and the access token (pass)
+    /// that it presents. `eggsctl dashboard` uses them for a request of its own.
     #[doc(hidden)]
     pub fn trust(&self) -> Option<&Trust> {
         self.shared.trust.as_ref()
@@ -116,7 +116,7 @@ impl ClientBuilder {
     }
 
     /// Connects with the given credentials, ignoring any stored login. Used by the dashboard, which signs
-    /// passes for its visitors and renews them in `trust`.
+    /// access tokens (passes) for its visitors and renews them in `trust`.
     #[doc(hidden)]
     pub fn connect_showing(self, trust: Option<Trust>) -> BoxFuture<'static, Result<Client>> {
         let options = Options { shuckle: self.addresses, ..self.options };
@@ -142,7 +142,8 @@ impl ClientBuilder {
         Box::pin(async move {
             if let Some(login) = login {
                 let options = Options { shuckle: login.addresses.clone(), secret: None, ..options };
-                // A builder may be used again long after its login was loaded.
+                // Check the file for a renewed login, because a builder may be used again long after its
+                // login was loaded.
                 let renewed = match &renewal_file {
                     Some(file) => login.renewed_in(file).await,
                     None => None,

@@ -78,7 +78,8 @@ pub enum Refusal {
     /// A directory operation kept the name locked until the deadline.
     Busy,
     NoAttribute,
-    /// The inode of a dead name is still alive, because it was moved away or has been undeleted.
+    /// The inode of a deleted directory entry is still alive, because it was moved away or has been
+    /// undeleted.
     NotOwned,
     /// The root directory cannot be moved or removed.
     IsRoot,
@@ -97,9 +98,9 @@ pub enum Refusal {
     Other,
 }
 
-// `Refusal` is released and cannot get new variants. `is_not_kept`, `is_full` and similar methods therefore
-// compare the reason with the constant that this file built it from. No other code inspects the text of an
-// error.
+// `Refusal` is part of the released API and cannot get new variants. `is_not_kept`, `is_full` and similar
+// methods therefore compare an error's `reason` text with the constant that this file built the text from. No
+// other code inspects the text of an error.
 impl ClientError {
     /// Why the cluster refused. `None` for all other errors.
     pub fn refusal(&self) -> Option<Refusal> {
@@ -136,14 +137,14 @@ impl ClientError {
         matches!(self, ClientError::Refused { kind: Refusal::NoSpace, reason, .. } if reason.starts_with(OVER_QUOTA))
     }
 
-    /// Whether a lock or key was no longer held.
+    /// Returns whether the operation failed because the lease on a lock or key had ended.
     pub fn is_lease_lost(&self) -> bool {
         let ended = ShardError::LeaseEnded.to_string();
         matches!(self, ClientError::Refused { kind: Refusal::Expired, reason, .. } if *reason == ended)
     }
 
-    /// Returns whether a name cannot be moved or linked because the target directory is in different areas,
-    /// as with `EXDEV`. Copying to that directory is still possible.
+    /// Returns whether a name cannot be moved or linked because the target directory is in different access
+    /// areas, as with `EXDEV`. Copying to that directory is still possible.
     pub fn is_other_area(&self) -> bool {
         matches!(self, ClientError::Refused { reason, .. } if *reason == ShardError::OtherArea.to_string())
     }
@@ -161,7 +162,7 @@ impl ClientError {
         matches!(self, ClientError::Refused { kind: Refusal::PermissionDenied, reason, .. } if reason.starts_with(&locked))
     }
 
-    /// Returns whether a file that another file borrows bytes from was purged.
+    /// Returns whether the operation failed because a source file of shared data (a lender) was purged.
     pub(crate) fn is_lender_gone(&self) -> bool {
         matches!(self, ClientError::Refused { reason, .. } if *reason == ShardError::NoLender.to_string())
     }
@@ -227,7 +228,8 @@ impl ClientError {
         ClientError::refused(Refusal::PermissionDenied, reason, "cluster")
     }
 
-    /// Adds to an `Unreachable` error that it prevented the renewal of a user's expired pass.
+    /// Extends the message of an `Unreachable` error to say that a user's access token (pass) has expired and
+    /// could not be renewed.
     #[must_use]
     pub(crate) fn without_pass(mut self, name: &str) -> ClientError {
         if let ClientError::Unreachable { tried, .. } = &mut self {

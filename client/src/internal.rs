@@ -9,8 +9,8 @@ use crate::Client;
 #[derive(Debug, Clone, Copy)]
 pub struct Internal<'a>(pub &'a Client);
 
-/// The expiry policy and visibility that a location gives to its files. The default value is the exposure of
-/// deleted files.
+/// The exposure of a location: the expiry policy and the visibility without a login that it gives to its
+/// files. The default value describes deleted files.
 #[derive(Debug, Clone, Default)]
 pub struct Exposure {
     pub(crate) expire_ns: Option<u64>,
@@ -26,10 +26,11 @@ pub struct MoveWithin {
     pub(crate) quotas: Vec<InodeId>,
 }
 
-/// The released calls [`Client::date`] and [`Client::lock_date`] return a `Time`, which could be mixed up with
-/// an instant. EggsFS itself checks locks with the typed call.
+/// Calls that return a `Date`. The public calls [`Client::date`] and [`Client::lock_date`] return a `Time`,
+/// which could be mixed up with an instant of the cluster's clock, so EggsFS itself checks object locks with
+/// the call below.
 impl Internal<'_> {
-    /// Returns the date up to which locks have expired.
+    /// Returns the date up to which object locks have expired.
     pub fn lock_date(self) -> Date {
         let map = self.0.shared.map();
         map.calendar.lock_date(map.calendar.date(self.0.now()))

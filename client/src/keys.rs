@@ -132,12 +132,12 @@ impl Directory {
 }
 
 impl Key {
-    /// Changes the key only if it has this number. Otherwise the refusal is `Changed`.
+    /// Changes the key only if it has this version number. Otherwise the refusal is `Changed`.
     pub fn if_number(self, number: u64) -> Key {
         Key { expected: Some(number), ..self }
     }
 
-    /// Puts the key only if there is none. Otherwise the refusal is `Exists`.
+    /// Stores the key only if it does not exist yet. Otherwise the refusal is `Exists`.
     pub fn if_absent(self) -> Key {
         self.if_number(0)
     }
@@ -154,13 +154,13 @@ impl Key {
         Ok(self.directory.read_keys(self.name.clone()).await?.0.pop())
     }
 
-    /// Sets the value, and returns the new number.
+    /// Sets the value, and returns the key's new version number.
     pub async fn put(&self, value: impl Into<Bytes>) -> Result<u64> {
         self.change(self.putting(value.into(), self.lifetime)?).await
     }
 
-    /// Sets the value, and renews the key until the guard is dropped, which removes it. If the key is
-    /// replaced or removed, the guard is lost.
+    /// Sets the value, and renews the key until the guard is dropped, which removes the key. If the key is
+    /// replaced or removed in the meantime, the guard reports that it is lost.
     pub fn hold(&self, value: impl Into<Bytes>) -> BoxFuture<'_, Result<Guard>> {
         self.hold_bytes(value.into())
     }

@@ -1,6 +1,6 @@
 #![doc = include_str!("tour.md")]
 
-// The manual lists the methods of `Client` in the order of these groups.
+// The manual lists the methods of `Client` in the order of the module groups below.
 mod batches;
 mod builder;
 mod cache;
@@ -198,8 +198,8 @@ impl Client {
         self.shared.now()
     }
 
-    /// Returns the date on which locks and other deadlines are based. This equals [`Client::now`], unless a
-    /// wrong clock has at some point moved the cluster's time ahead.
+    /// Returns the date on which object locks and other deadlines are based. This equals [`Client::now`],
+    /// unless a wrong clock has at some point moved the cluster's time ahead.
     pub fn date(&self) -> Time {
         self.date_of(self.now())
     }
@@ -211,16 +211,18 @@ impl Client {
         self.shared.write_limit.set(max);
     }
 
-    /// Returns the date up to which locks have expired. This is earlier than [`Client::date`] while the
-    /// clocks may be ahead.
+    /// Returns the date up to which object locks have expired. This is earlier than [`Client::date`] while
+    /// the cluster's clocks may be ahead.
     pub fn lock_date(&self) -> Time {
         internal::Internal(self).lock_date().as_time()
     }
 
-    /// Returns [`Client::date`], for computing the end of a lock that should last for a given time.
+    /// Returns [`Client::date`], for computing the expiry of an object lock that should last for a given
+    /// time.
     ///
     /// # Errors
-    /// Fails while the cluster doubts its clocks, since the lock could end much too early or too late.
+    /// Fails while the cluster suspects that its clocks are wrong, since the lock could end much too early or
+    /// too late.
     pub async fn sure_date(&self) -> Result<Time> {
         use eggs_rules::doubt::{self, Doubt};
         let mut doubts = doubt::all(&self.cluster_map().await?).into_iter();
@@ -254,7 +256,7 @@ impl Client {
         self.shared.counters.snapshot(cache.unwrap_or_default())
     }
 
-    /// Waits for background work: discarding the files of dropped writers, releasing reserved places,
+    /// Waits for background work: discarding the files of dropped writers, releasing reserved blocks,
     /// reporting damaged blocks, and filling the cache.
     pub async fn close(&self) {
         self.shared.tasks.close();

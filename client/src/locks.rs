@@ -68,18 +68,19 @@ impl Client {
         }
     }
 
-    /// Waits until every write that earlier holders sent to this directory under their [`Fence`] has either
-    /// taken effect or never will. `number` is the number of the new [`Guard`]. Taking a lock does this for
-    /// the directory of its file.
+    /// Waits until every write that earlier lock holders sent to this directory under their [`Fence`] has
+    /// either taken effect or never will. `number` is the fencing number of the new [`Guard`]. Taking a lock
+    /// does this for the directory of its file.
     pub fn settle(&self, directory: InodeId, number: u64) -> BoxFuture<'_, Result<()>> {
-        // A shard answers for an instant only once its clock has passed it.
+        // Read as of the instant `number`, because a shard only answers such a read once its clock has passed
+        // that instant.
         let stat = pb::Stat { inode: directory.0, at: number };
         Box::pin(async move { if_found(self.shared.ask_about(directory, stat).await).map(drop) })
     }
 
-    /// Fetches from a file's shard the ticket that a user with grants needs in order to lock the file.
-    /// Requests that were answered from memory did not fetch one. Returns the identity of the file, if the
-    /// user may read it.
+    /// Fetches from a file's shard the access ticket that a user with grants needs in order to lock the file.
+    /// Requests that were answered from memory did not fetch a ticket. Returns the identity of the file, if
+    /// the user may read it.
     #[doc(hidden)]
     pub fn fetch_lock_ticket(&self, file: InodeId) -> BoxFuture<'_, Result<Option<u64>>> {
         Box::pin(async move {
@@ -90,9 +91,10 @@ impl Client {
         })
     }
 
-    /// Returns the area of the grant under which this user locks a file, or 0 if the user needs only one
-    /// lease. A lease ends when any grant that it has used ends, so a caller that locks in several areas
-    /// takes a lease for each. `None` means that the caller must call [`Client::fetch_lock_ticket`] first.
+    /// Returns the access area of the grant under which this user locks a file, or 0 if one lease is enough
+    /// for all of the user's locks. A lease ends when any grant that it has used ends, so a caller that locks
+    /// in several areas takes a lease for each. `None` means that the caller must call
+    /// [`Client::fetch_lock_ticket`] first.
     #[doc(hidden)]
     pub fn lock_area(&self, identity: u64) -> Option<u64> {
         let grants = self.shared.rights().map_or(0, |(_, grants)| grants.len());
@@ -106,7 +108,8 @@ impl Client {
             .map(|ticket| ticket.area)
     }
 
-    /// A holder of a range that conflicts with `lock`, other than `lease`.
+    /// Returns the holder of a byte-range lock that conflicts with `lock`, if there is one. Locks held under
+    /// `lease` are ignored.
     #[doc(hidden)]
     pub fn test_lock(&self, lease: u64, lock: pb::FileLock) -> BoxFuture<'_, Result<Option<pb::LockHolder>>> {
         let op = pb::TestLock { lease, lock: Some(lock) };
@@ -126,13 +129,14 @@ impl<'a> Internal<'a> {
 }
 
 impl<'a> NewLock<'a> {
-    /// Whether others may hold it as shared at the same time. Default: it is exclusive.
+    /// Sets whether the lock is shared, so that others may hold a shared lock at the same time. Default:
+    /// exclusive.
     pub fn shared(self, shared: bool) -> Self {
         NewLock { shared, ..self }
     }
 
-    /// Makes it a semaphore: takes any one of this many slots. A lock without slots conflicts with all of
-    /// them.
+    /// Makes the lock a semaphore with this many slots, and takes any one of them. A lock without slots
+    /// conflicts with all slots.
     pub fn slots(self, slots: u32) -> Self {
         NewLock { slots: Some(slots), ..self }
     }
@@ -206,7 +210,7 @@ impl<'a> NewLock<'a> {
             None => ask(&lease, pb::LockAction::Try, lock, Deadline::new(ANSWER_MAX)).await?,
         };
         if let Some(blocker) = reply.blocker {
-            // If this fails, the request expires by itself.
+            // If releasing the lease fails, the queued lock request expires by itself.
             let _ = lease.end().await;
             let reason = format!("locked by {}", shortened(&blocker.holder));
             return Err(ClientError::refused(Refusal::Busy, reason, what));
@@ -266,7 +270,7 @@ async fn ask(
     }
 }
 
-/// Waits until there is news after `seen`, or the lease has ended.
+/// Waits until the lease's state has changed since the version `seen`, or the lease has ended.
 async fn wait_for_news(lease: &Lease, seen: &mut u64) {
     let before = *seen;
     while *seen == before && !lease.has_ended() {
@@ -284,7 +288,8 @@ fn holder() -> String {
 }
 
 impl Guard {
-    /// Waits for a renewal if one is due, so that a guard is not at risk from the start.
+    /// Creates a guard. First waits for the lease to be renewed if a renewal is due, so that the guard does
+    /// not start out close to expiry.
     pub(crate) async fn new(
         client: &Client,
         lease: Lease,
@@ -352,8 +357,8 @@ impl Guard {
         })
     }
 
-    /// Releases the lock or key, and waits for the cluster to confirm. If a fenced publication got no reply,
-    /// the lease is left to expire instead.
+    /// Releases the lock or key, and waits for the cluster to confirm. If a request to publish a file under
+    /// this guard's fence got no reply, the lease is left to expire instead.
     ///
     /// # Errors
     /// [`ClientError::is_lease_lost`]: the lease was already gone.

@@ -69,7 +69,7 @@ pub struct CacheMetrics {
     /// Reads of a span that the cache has answered.
     pub hits: u64,
     pub hit_bytes: u64,
-    /// Reads of a span that the cache did not have, and that were fetched for it.
+    /// Reads of a span that missed the cache, and whose data was fetched in order to be cached.
     pub misses: u64,
     /// Reads that were also sent to the cluster, because the cache was slow.
     pub late: u64,
@@ -79,13 +79,13 @@ pub struct CacheMetrics {
     pub evicted_bytes: u64,
     /// Failures of the cache's disk.
     pub errors: u64,
-    /// Pieces that [peers](crate::Client::use_peers) had cached. `peer_misses` counts the pieces that they
-    /// had to fetch.
+    /// Chunks of files that [peers](crate::Client::use_peers) had cached. `peer_misses` counts the chunks
+    /// that the peers had to fetch.
     pub peer_hits: u64,
     pub peer_misses: u64,
     /// Bytes read from peers, for both hits and misses.
     pub peer_bytes: u64,
-    /// Pieces for which a peer was late, or has failed.
+    /// Chunks of files that a peer delivered late, or failed to deliver.
     pub peer_failures: u64,
     /// The size of the whole cache directory when it was last used. Unlike the counters, this and
     /// `capacity_bytes` may shrink.

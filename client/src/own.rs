@@ -24,7 +24,8 @@ impl Client {
         NewAttributes { mode: mode & 0o7777, uid, gid, mtime: None }
     }
 
-    /// Returns whether the user has only grants, or has a write grant in addition to a role in the cluster.
+    /// Returns whether the user has access only through grants on directories, or has a write grant in
+    /// addition to a cluster-wide role.
     #[doc(hidden)]
     pub fn works_by_grants(&self) -> bool {
         let grants = self.shared.rights().map(|(_, grants)| grants).unwrap_or_default();
@@ -50,8 +51,9 @@ impl Client {
 
     /// Checks for new grants below `directory`. Long-running programs call this before they list a directory.
     ///
-    /// A directory above the grants shows only the paths to the grants in the current pass (access token).
-    /// Such a listing succeeds, so nothing else would trigger fetching a pass that includes a new grant.
+    /// A directory above the granted directories shows only the paths to the grants in the current access
+    /// token (pass). Such a listing succeeds, so nothing else would trigger fetching a token that includes a
+    /// new grant.
     #[doc(hidden)]
     pub async fn look_for_new_grants_in(&self, directory: InodeId) {
         if !self.is_limited() || !self.shared.ways().contains(&directory.0) {

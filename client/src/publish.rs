@@ -69,7 +69,8 @@ pub struct Publication {
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum PublishError {
-    /// Nothing is at the staging path. `since` is when the destination got its name, if it exists.
+    /// The staging path does not exist. `since` is when the destination got its name, if the destination
+    /// exists.
     #[error("nothing is staged")]
     NotStaged { since: Option<Time> },
     /// An earlier call exchanged the two trees at the instant `at`, and was interrupted. The staging path
@@ -270,14 +271,15 @@ impl Client {
             _ => return Err(error),
         }
         let Some(top) = self.found(path).await? else { return Ok(()) };
-        // Proceed even if the mark is rejected: a full disk rejects it, and the removal is what frees space.
+        // Proceed even if recording the start of the removal is rejected: a full disk rejects that write, and
+        // the removal is what frees space.
         let began = match self.begin_removal(&top).await {
             Err(error) if error.refusal().is_none() => return Err(error),
             _ => self.now(),
         };
         tokio::time::sleep(PUBLISH_PAUSE).await;
         if self.found(path).await?.is_none_or(|found| found.inode != top.inode) {
-            // The tree was rescued, or another call has removed it.
+            // The tree was moved away during the pause, or another call has removed it.
             return ignore_not_found(self.cancel_removal(top.inode, began).await);
         }
         let what = String::from_utf8_lossy(path).into_owned();

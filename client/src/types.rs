@@ -188,8 +188,8 @@ impl Metadata {
         // Drop stored attributes that have synthetic names. A program may have copied them from another file.
         xattrs.retain(|(name, _)| name != HOLES && !name.starts_with(HIDDEN));
         let hidden = xattr_alias::settle(&mut xattrs, (!directory).then_some(Time(wire.mtime)));
-        // tar sets a file's extended attributes while the file is still empty, so the mount that writes it
-        // next needs the hidden ones.
+        // Pass on the hidden extended attributes of an empty file. tar sets a file's extended attributes
+        // while the file is still empty, so the mount that writes the file next needs them.
         if !hidden.is_empty() && !directory && wire.size == 0 {
             xattrs.extend(hidden.into_iter().map(|(name, value)| ([HIDDEN, &name].concat().into(), value)));
             xattrs.sort();
@@ -278,11 +278,11 @@ impl Metadata {
 /// Options for listing a directory. Further options are methods of [`Listing`](crate::Listing).
 #[derive(Debug, Clone, Default)]
 pub struct ListOptions {
-    /// The instant at which to list the living map. An unset time means the present.
+    /// The instant at which to list the live entries. An unset time means the present.
     pub at: Time,
-    /// Whether to list the dead map instead of the living one.
+    /// Whether to list the deleted entries (the dead map) instead of the live ones.
     pub dead: bool,
-    /// Limits a listing of the dead map to entries that died in `[since, until)`. An unset time means no
+    /// Limits a listing of deleted entries to those deleted in `[since, until)`. An unset time means no
     /// bound.
     pub since: Time,
     pub until: Time,
@@ -297,7 +297,7 @@ pub struct ListOptions {
     pub page: u32,
 }
 
-/// A dead directory entry: one occasion on which a name was deleted, replaced or moved away.
+/// A deleted directory entry: one occasion on which a name was deleted, replaced or moved away.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Death {
     pub directory: InodeId,
@@ -315,9 +315,9 @@ pub struct Entry {
     pub name: Bytes,
     pub target: InodeId,
     pub created_at: Time,
-    /// When the entry died. Set only for entries of the dead map.
+    /// When the entry was deleted, replaced or moved away. Set only in a listing of deleted entries.
     pub died_at: Option<Time>,
-    /// Whether a dead entry still owns its inode. False if the inode lives on under another name.
+    /// Whether a deleted entry still owns its inode. False if the inode lives on under another name.
     pub owned: bool,
     /// The attributes, if they were requested and the inode still exists.
     pub metadata: Option<Metadata>,
@@ -341,7 +341,8 @@ pub enum Replace {
     /// Fail with "file exists".
     #[default]
     Refuse,
-    /// Move an existing file or symbolic link to the dead map. Fail if the existing entry is a directory.
+    /// Replace an existing file or symbolic link, which becomes a deleted entry. Fail if the existing entry
+    /// is a directory.
     File,
 }
 

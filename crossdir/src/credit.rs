@@ -1,5 +1,5 @@
-//! Takes quota credit for what a transaction adds, before it begins. [`eggs_crossdir_core::quota`] computes
-//! the amounts.
+//! Acquires quota credit for the usage that a transaction adds, before the transaction begins.
+//! [`eggs_crossdir_core::quota`] computes the amounts.
 
 use eggs_crossdir_core::quota::{self, Arrival, IncomingEntry};
 use eggs_daemon::registry::Registry;
@@ -56,8 +56,8 @@ impl QuotaAdmission<'_> {
         if self.take(self.wanted(entry, amount, Time::ZERO).await?).await?.is_none() {
             return Ok(());
         }
-        // Look up the replaced entry and the directories' current positions only now, because they matter
-        // only before refusing a request.
+        // Look up the entry that would be replaced, and the directories' current positions in the tree, only
+        // now. They matter only when the request is about to be refused.
         let replaced =
             self.measure(pb::Measure { inode: entry.directory.0, name: entry.name.clone() }).await?;
         let growth = entry.growth(amount, replaced);
@@ -94,7 +94,8 @@ impl QuotaAdmission<'_> {
         Ok(self.quotas.ask(self.registry, op).await.map_err(busy)?.measured.pop().unwrap_or_default())
     }
 
-    /// Takes the wanted credit. Returns the quota that is full, or `None` if all credit was granted.
+    /// Requests the wanted quota credit from the registry. Returns the quota that is full, or `None` if all
+    /// credit was granted.
     async fn take(&self, wanted: Vec<pb::WantedCredit>) -> Result<Option<pb::FullQuota>, pb::Error> {
         if wanted.is_empty() {
             return Ok(None);

@@ -1,9 +1,11 @@
-//! The task that owns the driver. It creates a driver when this store becomes the leader of the coordinator,
-//! passes events to it in order, performs its outputs, and drops it when this store stops leading.
+//! The task that owns the transaction driver. The task creates a driver when this metadata daemon becomes the
+//! leader of the coordinator, passes events to the driver in order, performs its outputs, and drops it when
+//! this daemon stops leading.
 //!
-//! All of a driver's state can be recovered from the rows and the shards. A driver can therefore be dropped
-//! at any point, and another created here or elsewhere, across any number of terms. Waiting callers then get
-//! no reply. They retry with the next leader, which finds their call by session and sequence.
+//! All of a driver's state can be recovered from the coordinator's rows and the shards. A driver can
+//! therefore be dropped at any point, and another created here or elsewhere, across any number of terms.
+//! Waiting callers then get no reply. They retry with the next leader, which finds their call by session and
+//! sequence.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -26,19 +28,20 @@ use crate::shards::ShardDispatcher;
 const LIST_MAX: usize = 1000;
 /// Timeout for creating a driver, after which the attempt is repeated.
 const RECOVER_MAX: Duration = Duration::from_secs(10);
-/// The pause between attempts.
+/// The pause between attempts to create a driver.
 const RECOVER_PAUSE: Duration = Duration::from_millis(100);
 /// Maximum interval between wake-ups of the task while there are transactions to drive.
 const WAKE_INTERVAL: Duration = Duration::from_secs(1);
-/// If the task slept for longer than this, the process was stopped or the machine was suspended. Another
-/// store may have led meanwhile, so the task continues only with a new driver, which a quorum must confirm.
+/// If the driver's task slept for longer than this, the process was stopped or the machine was suspended.
+/// Another metadata daemon may have led the coordinator meanwhile, so the task continues only with a new
+/// driver, which a quorum must confirm.
 const STALL_MAX: Duration = Duration::from_secs(4);
 
 /// The channel for a waiting caller's reply. `None` is sent if the driver does not know the transaction, or
-/// no longer does. A dropped sender means that this store is no longer the leader.
+/// no longer does. A dropped sender means that this metadata daemon is no longer the leader.
 pub(crate) type Caller = oneshot::Sender<Option<Answer>>;
 
-/// The messages to the task.
+/// A message to the task that owns the transaction driver.
 #[derive(Debug)]
 pub(crate) enum DriverEvent {
     /// Effects of applied commands, and changes of the leader, in the order in which they happened.
@@ -50,25 +53,28 @@ pub(crate) enum DriverEvent {
     List(oneshot::Sender<Vec<pb::TransactionInfo>>),
 }
 
-/// The part of the task that other tasks see.
+/// A handle through which other tasks reach the task that owns the transaction driver.
 #[derive(Debug, Clone)]
 pub(crate) struct Driving {
     pub(crate) events: mpsc::UnboundedSender<DriverEvent>,
-    /// The number of unfinished transactions after the task's last step; 0 if this store does not lead.
+    /// The number of unfinished transactions after the driver task's last step. 0 if this metadata daemon
+    /// does not lead the coordinator.
     pub(crate) unfinished: Arc<AtomicUsize>,
 }
 
-/// The group of the coordinator.
+/// The coordinator's consensus group.
 pub(crate) const GROUP: GroupId = GroupId::CROSSDIR;
 
-/// Creates the task's event channel. The channel is unbounded, because the driver limits effects and waits
-/// through admission, and replies through its number of requests in flight.
+/// Creates the driver task's event channel. The channel can be unbounded, because the driver's admission
+/// control limits the number of effects and waiting callers, and its requests in flight limit the number of
+/// shard replies.
 pub(crate) fn channel() -> (Driving, mpsc::UnboundedReceiver<DriverEvent>) {
     let (events, receiver) = mpsc::unbounded_channel();
     (Driving { events, unfinished: Arc::default() }, receiver)
 }
 
-/// Drives transactions whenever this store leads, until the senders are gone or the state cannot be read.
+/// Drives transactions whenever this metadata daemon leads the coordinator. Runs until all event senders are
+/// dropped or the coordinator's state cannot be read.
 pub(crate) async fn drive(
     mut events: mpsc::UnboundedReceiver<DriverEvent>,
     driving: Driving,
@@ -109,9 +115,9 @@ pub(crate) async fn drive(
 
 struct DriverTask {
     stopwatch: Stopwatch,
-    /// The driver, present while this store is the leader.
+    /// The transaction driver, present while this metadata daemon leads the coordinator.
     driver: Option<Driver>,
-    /// When to try creating a driver. Set if this store is the leader and needs one.
+    /// When to try creating a driver. Set if this metadata daemon leads the coordinator and needs one.
     recover_at: Option<Time>,
     callers: Callers<Caller>,
     driving: Driving,
@@ -139,7 +145,7 @@ impl DriverTask {
                     self.step(Input::Effect(effect));
                 }
             }
-            // There is no other group here.
+            // Ignore the remaining consensus events, because this task serves only the coordinator's group.
             DriverEvent::Consensus(_) => {}
             DriverEvent::Input(input) => self.step(*input),
             // If there is no driver, the sender is dropped, which the caller notices.
@@ -159,7 +165,8 @@ impl DriverTask {
 
     fn on_role(&mut self, role: Role) {
         match role {
-            // A new term has begun, and only the rows record what happened since the previous one.
+            // A new term has begun, so rebuild the driver. Only the coordinator's rows record what happened
+            // since the previous term.
             Role::Leader { term } => {
                 tracing::debug!(term, "this store is now the coordinator's leader");
                 self.restart_driver();
@@ -186,10 +193,10 @@ impl DriverTask {
         self.driving.unfinished.store(0, Ordering::Relaxed);
     }
 
-    /// Creates a driver from rows confirmed by a quorum, once decisions of earlier drivers can no longer be
-    /// recorded. Commands applied after that read arrive as effects. Effects that the rows already contain
-    /// are harmless, as the driver's documentation states. If a later role change says that this store is not
-    /// the leader, the driver is dropped again.
+    /// Creates a driver from a quorum-confirmed read of the coordinator's rows, after logging a takeover so
+    /// that decisions of earlier drivers can no longer be recorded. Commands applied after that read arrive
+    /// as effects. Effects that the rows already contain are harmless, as the driver's documentation states.
+    /// If a later role change says that this metadata daemon is not the leader, the driver is dropped again.
     async fn recover(&mut self) -> Result<(), String> {
         let now = self.stopwatch.now();
         let consensus = self.consensus.clone();
@@ -209,8 +216,8 @@ impl DriverTask {
             )) => {
                 return Err(error.to_string());
             }
-            // The quorum did not confirm, or there was another driver since. The next role or the next
-            // attempt decides.
+            // The quorum did not confirm the takeover, or another driver has taken over since. Wait for the
+            // next role change or the next attempt.
             Ok(Err(ConsensusError::NotLeader { .. } | ConsensusError::Busy | ConsensusError::Overloaded))
             | Err(_) => None,
         };
@@ -269,7 +276,8 @@ impl DriverTask {
                     let consensus = self.consensus.clone();
                     let command = Bytes::from(command.encode_to_vec());
                     self.tracker.spawn(async move {
-                        // Lost proposals are repeated after a while. The effect says which one succeeded.
+                        // A failure can be ignored, because the driver repeats lost proposals after a while.
+                        // It learns from the state machine's effect which proposal succeeded.
                         let proposed = consensus.write(GROUP, SessionId(0), 0, move |_, _| Ok(command));
                         if let Ok(Err(error)) = tokio::time::timeout(RECORD_TIMEOUT, proposed).await {
                             tracing::debug!(%error, "could not record the completion of transactions");

@@ -40,13 +40,13 @@ const LIST_MAX: Duration = Duration::from_millis(100);
 pub(crate) const SHELL: ShellOptions =
     ShellOptions { agree_max: Duration::from_secs(5), refusal: unanswered };
 
-/// Everything that requests need. Cheap to clone.
+/// Handles coordinator requests, and holds all the state that they need. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct CrossdirHandler {
     pub(crate) shell: Shell,
     pub(crate) driving: Driving,
     pub(crate) secret: Secret,
-    /// Set once the cluster is known.
+    /// The cluster's ID and the dispatcher for its shards. Set once this host has joined a cluster.
     pub(crate) joined: Arc<OnceLock<(ClusterId, ShardDispatcher)>>,
     pub(crate) registry: Arc<OnceLock<Registry>>,
     pub(crate) quotas: Quotas,
@@ -64,8 +64,8 @@ impl CrossdirHandler {
         measured.end(error.is_some());
         // Daemons' requests are not audited, because the janitor purges directories all the time.
         if let Some((name, object, needs)) = asked.filter(|_| !caller.is_daemon()) {
-            // For operations that non-admins may perform, the object is logged only if the request was
-            // refused.
+            // For operations that non-admins may perform, the audit log names the affected entry only if the
+            // request was refused.
             let named = Some(object).filter(|_| error.is_some() || needs == Needs::ADMIN);
             audit::answered(caller, name, named.as_slice(), error);
         }
@@ -117,8 +117,9 @@ impl CrossdirHandler {
             }
             Op::ReadLog(op) => self.shell.read_log(GROUP, op).await.map(Answer::ReadLog),
             Op::ResolveMove(op) => {
-                // Confirm that this store is the leader at some moment after the request arrived. Then no
-                // other store can have made an earlier decision that this driver does not know about.
+                // Confirm that this metadata daemon is the leader at some moment after the request arrived.
+                // Then no other daemon can have made an earlier decision that this driver does not know
+                // about.
                 self.shell.agreed(GROUP, self.shell.consensus.read(vec![GROUP], |_, _| ())).await?;
                 self.wait(Awaited::Move(TransactionId(op.transaction)), session, sequence).await
             }
@@ -128,8 +129,8 @@ impl CrossdirHandler {
                     let message = eggs_proto::backups::READ_ONLY.to_owned();
                     return Err(pb::Error { message, ..CrossdirError::Unauthorized.bare() });
                 }
-                // Clients try the followers while the leader is slow. Refuse early, because the checks below
-                // would put needless load on the shards.
+                // Clients try the followers while the leader is slow. On a follower, refuse early, because
+                // the checks below would put needless load on the shards.
                 if self.shell.consensus.followed(GROUP).is_some() {
                     return Err(self.shell.not_leader(GROUP).await);
                 }
@@ -162,7 +163,8 @@ impl CrossdirHandler {
         }
         let entries = vec![purges::entry(op)];
         let checked = if is_limited {
-            // Only the collector may supply its own grounds for a removal.
+            // Discard the caller's justification for the removal, because only the garbage collector may
+            // supply its own.
             op.removal = None;
             registry.check_purge(entries, caller.grants()).await
         } else {
@@ -193,7 +195,7 @@ impl CrossdirHandler {
     }
 
     async fn check_quotas(&self, op: &Op, write: (u64, u64)) -> Result<(), pb::Error> {
-        // Only the leader takes credit, because credit taken by another replica would be wasted.
+        // Only the leader acquires quota credit, because credit acquired by another replica would be wasted.
         if self.shell.consensus.leader(GROUP) != Some(self.shell.consensus.store()) {
             return Err(self.shell.not_leader(GROUP).await);
         }
@@ -207,8 +209,8 @@ impl CrossdirHandler {
             return Reported::default();
         }
         let (answer, answered) = oneshot::channel();
-        // No reply means that this store is no longer the leader, or that it is busy and will report next
-        // time.
+        // No reply means that this metadata daemon is no longer the leader, or that the driver task is busy
+        // and will report next time.
         let _ = self.driving.events.send(DriverEvent::List(answer));
         let slow = tokio::time::timeout(LIST_MAX, answered).await;
         let mut slow = slow.ok().and_then(Result::ok).unwrap_or_default();
@@ -249,7 +251,8 @@ impl CrossdirHandler {
                     if let Some(pb::crossdir_command::Command::Begin(begin)) = &mut command.command
                         && level >= eggs_proto::limits::LEVEL_TOTALS
                     {
-                        // No directory has areas below that protocol level, so none are lost.
+                        // No directory belongs to an access area below that feature level, so omitting the
+                        // list there loses nothing.
                         (begin.by, begin.areas) = (by.to_string(), areas);
                     }
                     Ok(Bytes::from(command.encode_to_vec()))
@@ -257,7 +260,8 @@ impl CrossdirHandler {
                 Err(error) => Err(Bytes::from(error.encode_to_vec())),
             }
         };
-        // The machine keeps the sessions itself, because the answer to a call comes long after its entry.
+        // The coordinator's state machine tracks client sessions itself, instead of leaving that to
+        // consensus, because a call is answered long after its log entry is applied.
         let written = self.shell.consensus.write_each_time(GROUP, session, sequence, prepare);
         let accepted = match self.shell.agreed(GROUP, written).await? {
             Applied::Reply(reply) => {
@@ -275,7 +279,8 @@ impl CrossdirHandler {
         self.wait(Awaited::Answer(TransactionId(accepted.transaction)), session, sequence).await
     }
 
-    /// Returns the answer of the driver, or what was recorded if the driver does not know the transaction.
+    /// Waits for the driver's answer to a transaction. If the driver does not know the transaction, returns
+    /// the recorded result instead.
     async fn wait(&self, awaited: Awaited, session: SessionId, sequence: u64) -> Result<Answer, pb::Error> {
         let waited = self.ask(|caller| DriverEvent::Wait(awaited, caller));
         match tokio::time::timeout(WAIT_MAX, waited).await {
@@ -287,7 +292,8 @@ impl CrossdirHandler {
         }
     }
 
-    /// Returns the answer to a call whose transaction is over and which the driver has forgotten.
+    /// Returns the recorded answer to a call whose transaction has finished and has been forgotten by the
+    /// driver.
     async fn known(&self, session: SessionId, sequence: u64) -> Result<Answer, pb::Error> {
         self.recorded(session, sequence).await.map(Known::reply)
     }
@@ -313,8 +319,8 @@ impl CrossdirHandler {
         known.map_err(|error| internal(&error))
     }
 
-    /// Sends an event to the driver task and returns its reply. Fails if this store is not, or is no longer,
-    /// the leader.
+    /// Sends an event to the driver task and returns its reply. Fails if this metadata daemon is not, or is
+    /// no longer, the leader.
     async fn ask<R>(&self, event: impl FnOnce(oneshot::Sender<R>) -> DriverEvent) -> Result<R, pb::Error> {
         let (answer, answered) = oneshot::channel();
         if self.driving.events.send(event(answer)).is_err() {
@@ -342,7 +348,8 @@ fn unless_repeated(view: &dyn Table, session: SessionId, sequence: u64, error: &
     }
 }
 
-/// Reads the areas of the directories of a request. An open cluster has none.
+/// Reads the list of access areas that contain a request's directories. An open cluster (one without logins)
+/// has no access areas.
 async fn areas_of(op: &Op, caller: &Caller, shards: &ShardDispatcher) -> Result<Vec<u64>, pb::Error> {
     let mut lists = Vec::new();
     for directory in areas::directories(op).into_iter().filter(|_| *caller != Caller::Anybody) {
@@ -383,7 +390,7 @@ async fn attributes_of(
     }
 }
 
-/// Returns the object of a request, for the audit log.
+/// Returns the entry or path that a request acts on, for the audit log.
 fn object(op: &Op) -> Object {
     match op {
         Op::Mkdir(op) => audit::entry(op.parent, &op.name),

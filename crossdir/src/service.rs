@@ -36,7 +36,8 @@ impl StoreService for Service {
         let (driving, events) = driving::channel();
         let told = driving.events.clone();
         let on_event = move |event| {
-            // If the task is not running, the event can be dropped, because the task starts from the rows.
+            // If the driver task is not running, the event can be dropped, because the task reads its initial
+            // state from the coordinator's rows.
             let _ = told.send(DriverEvent::Consensus(event));
         };
         let machine = |group: GroupId| (group == GROUP).then_some(CrossdirMachine);
@@ -63,7 +64,7 @@ impl StoreService for Service {
         server::grpc(service)
     }
 
-    /// Runs the service, driving transactions while this store is the leader.
+    /// Runs the service, driving transactions while this daemon is the coordinator's leader.
     fn run<'a>(
         &'a self,
         advertised: &'a str,

@@ -35,7 +35,8 @@ struct ShardPlacementState {
 
 impl ShardDispatcher {
     pub(crate) fn new(map: MapWatch, client: ShardClient) -> Self {
-        // Start at a random turn, so that the first shard chosen differs after each restart.
+        // Start the placement counter at a random value, so that the first shard chosen differs after each
+        // restart.
         let known = ShardPlacementState { turn: entropy(), ..ShardPlacementState::default() };
         ShardDispatcher { map, client, known: Arc::new(Mutex::new(known)) }
     }
@@ -48,7 +49,8 @@ impl ShardDispatcher {
         Some(shard)
     }
 
-    /// Calls [`Room::of`] with the latest map.
+    /// Checks whether the metadata disks have free space for a request, by calling [`Room::of`] with the
+    /// latest cluster map.
     pub(crate) fn room(&self, op: &CrossdirOp, shard: Option<ShardId>, is_full_here: bool) -> Room {
         Room::of(op, shard, &self.known().full, is_full_here)
     }
@@ -57,7 +59,7 @@ impl ShardDispatcher {
         eggs_proto::backups::is_read_only(&self.map.get())
     }
 
-    /// The level that the cluster has switched to.
+    /// The feature level that the cluster has switched to.
     pub(crate) fn level(&self) -> u32 {
         self.map.get().level
     }
@@ -79,7 +81,8 @@ impl ShardDispatcher {
     }
 
     async fn call(&self, shard: ShardId, op: Op) -> Received<Answer> {
-        // The driver repeats a step sooner than this, but still accepts the reply to an earlier attempt.
+        // The driver retries a step before this timeout expires, but still accepts the reply to an earlier
+        // attempt.
         match self.client.call(shard, op, SLOW_HOST_MAX).await {
             Ok(Ok(answer)) => Received::Answer(answer),
             Ok(Err(error)) => Received::Refused(error),

@@ -26,7 +26,8 @@ pub(crate) fn is_gone(error: &ClientError) -> bool {
     matches!(error.refusal(), Some(Refusal::NotFound | Refusal::Changed))
 }
 
-/// Returns the directories of a shard that have their own policies and that `is_top` accepts.
+/// Returns the directories of a shard that have their own policies and that `is_top` accepts as the root of a
+/// tree.
 pub(crate) async fn tops_of(
     context: &JanitorContext,
     shard: ShardId,
@@ -58,7 +59,8 @@ impl AgingWalkState {
         self.due.values().copied().fold(self.whole_at, Time::min)
     }
 
-    /// Forgets the later half of `due`. A full walk finds those directories again in time.
+    /// Forgets the half of the directories in `due` that become due last. A full walk is scheduled to find
+    /// them again in time.
     fn make_room(&mut self) {
         let mut times = self.due.values().copied().collect::<Vec<_>>();
         let middle = times.len() / 2;
@@ -89,7 +91,7 @@ pub(crate) struct DirectoryToScan {
 /// The result of scanning one directory.
 #[derive(Default)]
 pub(crate) struct AgingScanResult {
-    /// The subdirectories, and the anchors of the directory's hard links.
+    /// The subdirectories, and the hidden directories (anchors) of the directory's hard-linked files.
     below: Vec<InodeId>,
     /// The time at which the directory next has work due.
     next_at: Option<Time>,
@@ -97,7 +99,8 @@ pub(crate) struct AgingScanResult {
     glance: Option<Glance>,
 }
 
-/// One walk through a tree. The walk skips the other `tops`, which have their own policies.
+/// One walk through a tree, in search of files that are old enough for tiering or expiry. The walk skips the
+/// subtrees in `tops`, which have their own policies.
 pub(crate) struct AgingWalk<'a> {
     census: &'a Census,
     tops: &'a BTreeSet<InodeId>,
@@ -106,8 +109,8 @@ pub(crate) struct AgingWalk<'a> {
 }
 
 impl<'a> AgingWalk<'a> {
-    /// Starts a walk. The census must contain all changes until `at`. `before` must have been produced with
-    /// the same settings.
+    /// Starts a walk of the tree below `top`. The directory totals (`census`) must include all changes until
+    /// `at`. `before` is the state from the previous walk, which must have used the same settings.
     pub fn new(
         context: &JanitorContext,
         top: InodeId,
@@ -182,12 +185,14 @@ pub(crate) struct AgingScan {
     /// The names to list, or `None` to list all names.
     pub only: Option<SomeNames>,
     pub listed: u64,
-    /// The subdirectories and hard link anchors found so far, for [`AgingScanResult`].
+    /// The subdirectories and the hidden directories of hard-linked files found so far, for
+    /// [`AgingScanResult`].
     pub below: Vec<InodeId>,
 }
 
 impl AgingScan {
-    /// Starts a scan. Returns it together with the agenda of the names that it does not list.
+    /// Starts a scan of a directory. Also returns the schedule (agenda) of the names that the scan does not
+    /// list.
     pub async fn begin(
         context: &JanitorContext,
         directory: InodeId,

@@ -1,4 +1,5 @@
-//! Marks the trees of new areas, and clears those that have no grants any more.
+//! Marks the inodes in the trees of new access areas, and clears the marks of areas that have no grants any
+//! more.
 
 pub(crate) mod check;
 
@@ -16,7 +17,7 @@ use crate::context::JanitorContext;
 /// Interval for polling the registry. It is short because `eggsctl grant` waits for the result.
 const INTERVAL: Duration = Duration::from_millis(500);
 
-/// Markings in progress, keyed by the number and state of their area.
+/// The trees that are being marked or cleared, keyed by the number and state of their access area.
 type Markings = BTreeMap<(u64, AreaState), Marking>;
 
 pub(crate) async fn run(context: &JanitorContext) {
@@ -24,7 +25,8 @@ pub(crate) async fn run(context: &JanitorContext) {
     tokio::join!(mark(context, &due), check::run(context, to_check));
 }
 
-/// Marks and clears areas in a loop. Sends the areas that are marked but not checked yet to `due`.
+/// Marks and clears the trees of access areas in a loop. Sends the areas that are marked but not yet checked
+/// for outside references to `due`.
 async fn mark(context: &JanitorContext, due: &watch::Sender<Vec<pb::Area>>) {
     let mut markings = Markings::new();
     loop {
@@ -44,8 +46,8 @@ async fn mark(context: &JanitorContext, due: &watch::Sender<Vec<pb::Area>>) {
     }
 }
 
-/// Runs one round of marking. The areas take turns, so a small one does not wait for a large one. Returns
-/// whether there was an area to mark or clear.
+/// Runs one round of marking the trees of access areas. The areas take turns, so a small one does not wait
+/// for a large one. Returns whether there was an area to mark or clear.
 async fn round(
     context: &JanitorContext,
     markings: &mut Markings,

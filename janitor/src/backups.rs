@@ -1,8 +1,8 @@
-//! Backs up the metadata. The chosen janitor runs one task for each place (backup target): the `disk` module
-//! handles disks, and the `bucket` module handles the bucket.
+//! Backs up the metadata. The chosen (lead) janitor runs one task for each backup target (place): the `disk`
+//! module handles disks, and the `bucket` module handles the bucket.
 //!
-//! `eggs-backup-core` chooses the places and runs the rounds. [`BackupTracker`] contains the state that the tasks
-//! share with garbage collection and the registry.
+//! `eggs-backup-core` chooses the targets and runs the backup rounds. [`BackupTracker`] contains the state
+//! that the tasks share with garbage collection and the registry.
 
 mod bucket;
 mod changes;
@@ -31,14 +31,15 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 pub(crate) use self::state::{BackupTracker, CATCH_UP_MAX};
 use crate::context::JanitorContext;
 
-/// The time from one round of a disk to the next, while the metadata changes.
+/// The interval between backup rounds to a disk, while the metadata is changing.
 const INTERVAL: Duration = Duration::from_secs(10);
-/// Delay between this janitor being chosen and its first choice of disks. A starting cluster knows all of its
-/// disks by then.
+/// Delay between this janitor becoming the chosen (lead) janitor and its first selection of disks for
+/// backups. A starting cluster knows all of its disks by then.
 const FIRST_CHOICE: Duration = Duration::from_secs(1);
-/// A disk that has failed a round is the last choice for this long.
+/// A disk on which a backup round has failed is the last choice for backups for this long.
 const FAILED_DISK_PENALTY: Duration = Duration::from_secs(600);
-/// Delay between a place's first round and the first scrub of all its files. Later scrubs run daily.
+/// Delay between the first backup round to a target and the first scrub of all backup files there. Later
+/// scrubs run daily.
 const FIRST_SCRUB: Duration = Duration::from_secs(3600);
 const SCRUB_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
@@ -61,7 +62,7 @@ fn makes_backups(context: &JanitorContext, map: &pb::ClusterMapReply) -> bool {
     context.is_chosen(map) && map.backup_settings.is_some()
 }
 
-/// Starts and stops the per-disk tasks as the map changes. Never returns.
+/// Starts and stops the backup task of each disk as the cluster map changes. Never returns.
 async fn keep_disks(context: &JanitorContext) {
     let mut maps = context.map.receiver();
     let mut tasks = FuturesUnordered::<Abortable<BoxFuture<'_, ()>>>::new();
@@ -93,9 +94,9 @@ async fn keep_disks(context: &JanitorContext) {
     }
 }
 
-/// Forgets the failures that say nothing about a disk's health: old failures, and failures of offline disks.
-/// While a host restarts, each of its disks may fail a round. The host must get a backup again as soon as it
-/// is back.
+/// Forgets the backup failures that say nothing about a disk's health: old failures, and failures of offline
+/// disks. While a host restarts, each of its disks may fail a backup round. The host must get a backup again
+/// as soon as it is back.
 fn forget_failures(failed_at: &mut BTreeMap<BlockServiceId, Instant>, map: &pb::ClusterMapReply) {
     failed_at.retain(|_, at| at.elapsed() < FAILED_DISK_PENALTY);
     for offline in map.block_services.iter().filter(|disk| disk.flags & flags::STALE != 0) {
@@ -103,8 +104,8 @@ fn forget_failures(failed_at: &mut BTreeMap<BlockServiceId, Instant>, map: &pb::
     }
 }
 
-/// Reads the newest backup of a place every day. If it is damaged, the place's writer starts a new backup.
-/// Never returns.
+/// Reads the newest backup on a backup target every day. If it is damaged, the target's writer starts a new
+/// backup. Never returns.
 async fn scrub(context: &JanitorContext, id: BlockServiceId) {
     let mut pause = FIRST_SCRUB;
     loop {
@@ -126,8 +127,8 @@ async fn scrub_newest(context: &JanitorContext, id: BlockServiceId) -> Result<()
     place::scrub(&served, &manifest).await
 }
 
-/// Opens the writer for a place, and removes what failed rounds have left there, because the next round may
-/// need that space.
+/// Opens the writer for a backup target, and removes what failed rounds have left there, because the next
+/// round may need that space.
 async fn open(
     context: &JanitorContext,
     place: BlockServiceId,
@@ -150,8 +151,8 @@ async fn open(
     Ok(writer)
 }
 
-/// Marks the cluster as in doubt if the error says that a backup has changes that the cluster lacks. Returns
-/// whether the map now shows this.
+/// Reports that the cluster is suspected of running from older metadata, if the error says that a backup has
+/// changes that the cluster lacks. Returns whether the cluster map now shows this suspicion.
 async fn note_if_ahead(context: &JanitorContext, place: BlockServiceId, error: &BackupError) -> bool {
     let &BackupError::Ahead(cut) = error else { return false };
     tracing::warn!(%place, %error, "keeping a backup for an admin to review");
@@ -163,7 +164,7 @@ async fn note_if_ahead(context: &JanitorContext, place: BlockServiceId, error: &
 }
 
 /// Verifies the newest backup if a user has requested a new one. A requested backup must not build on one
-/// that is damaged or has failed its drill.
+/// that is damaged or has failed its restore drill.
 async fn check_if_asked(
     context: &JanitorContext,
     id: BlockServiceId,

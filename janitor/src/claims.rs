@@ -1,4 +1,5 @@
-//! Finds the claims on a version, using recently read snapshots and policies (JA-14).
+//! Finds the redundancy that is required of a file version (its claims), using recently read snapshots and
+//! policies (JA-14).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -11,16 +12,16 @@ use tokio::sync::Mutex;
 
 use crate::context::JanitorContext;
 
-/// Work notices changed policies after this time at the latest.
+/// The janitor's tasks notice changed policies after this time at the latest.
 pub(crate) const POLICIES_FRESH: Duration = Duration::from_secs(10);
 
-/// A short-lived cache for finding claims. Each job and each round has its own, so it sees all changes made
-/// before it began.
+/// A short-lived cache for finding the redundancy that is required of files. Each job and each round has its
+/// own, so it reflects all changes made before that job or round began.
 #[derive(Debug, Default)]
 pub(crate) struct RecentClaims(Mutex<Option<(Instant, Arc<ClaimFinder>)>>);
 
 impl RecentClaims {
-    /// Returns the claims on a version, like [`ClaimFinder::on`].
+    /// Returns the redundancy requirements (claims) that apply to a file version, like [`ClaimFinder::on`].
     pub async fn on(
         &self,
         context: &JanitorContext,

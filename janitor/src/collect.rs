@@ -28,12 +28,13 @@ use self::round::CollectionRound;
 use crate::context::JanitorContext;
 use crate::jobs;
 
-/// Interval for checking the map for jobs.
+/// How often the cluster map is checked for new collection jobs.
 const JOB_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// While the collector works, it refreshes the map this often, so that it soon learns of a pause.
+/// While the collector works, it refreshes the cluster map this often, so that it soon notices if an operator
+/// pauses collection.
 const MAP_AGE_MAX: Duration = Duration::from_millis(500);
-/// If nothing is due, the pause grows in steps up to this many intervals, so that an idle cluster does
-/// little.
+/// If nothing is due for collection, the pause between rounds gradually grows to this many intervals, so that
+/// an idle cluster does little.
 const AT_REST: u32 = 12;
 /// Maximum number of directories per host that a round starts with.
 const DIRECTORIES: u32 = 512;
@@ -71,7 +72,8 @@ pub(crate) async fn run(context: &JanitorContext) {
         context.board.retain(Collect, |about| about == 0 || open.iter().any(|job| job.directory == about));
         if let Some(job) = job::next(context) {
             if std::mem::replace(&mut newest_job, job.id) != job.id {
-                // The janitors that have these shards now count them again.
+                // Forget the snapshot-retained totals of reassigned shards. The janitors that own those
+                // shards now count them again.
                 context.pinned.lock().forget(|directory, _| !share.owns(directory.shard()));
             }
             context.lateness.lock().asked(context.now());
@@ -97,8 +99,8 @@ pub(crate) async fn run(context: &JanitorContext) {
     }
 }
 
-/// Waits until this janitor has a share or is the chosen one, which ends jobs. Returns false while collection
-/// is not allowed.
+/// Waits until this janitor has shards to collect, or is the chosen (lead) janitor, which completes jobs.
+/// Returns false while collection is not allowed.
 async fn is_active(context: &JanitorContext, was_paused: &mut bool) -> bool {
     let takes_part = |map: &pb::ClusterMapReply| {
         context.is_chosen(map) || Share::of_upkeep(map, context.boot) != Share::NONE
@@ -172,16 +174,17 @@ fn first_due(context: &JanitorContext, share: Share) -> pb::ListDue {
     pb::ListDue { until, limit: DIRECTORIES, share_index, share_count, ..pb::ListDue::default() }
 }
 
-/// Filters a reply down to `share`, because hosts running 0.3.0 reply for all shares. If such a page has
-/// nothing for this share, the other janitors must clear that page first.
+/// Removes the directories and shards outside `share` from a reply, because hosts running 0.3.0 reply for all
+/// janitors' shares. If such a page has nothing for this janitor, it cannot continue until the other janitors
+/// have collected that page.
 fn keep_share(reply: &mut pb::ListDueReply, share: Share) {
     reply.directories.retain(|&directory| share.owns(InodeId(directory).shard()));
     reply.attribute_shards.retain(|&shard| u8::try_from(shard).is_ok_and(|shard| share.owns(ShardId(shard))));
     reply.more &= !reply.directories.is_empty();
 }
 
-/// Returns the due directories of each host that has some, and whether all hosts replied. Records how long
-/// the directories have waited. The request wakes no sleeping group.
+/// Returns the directories that are due for collection on each host that has some, and whether all hosts
+/// replied. Records how long the directories have waited. The request wakes no sleeping Raft group.
 async fn due(context: &JanitorContext, share: Share) -> (Vec<pb::ListDueReply>, bool) {
     let op = first_due(context, share);
     let hosts = context.upkeep.hosts_of(|shard| share.owns(shard));
@@ -203,13 +206,13 @@ async fn due(context: &JanitorContext, share: Share) -> (Vec<pb::ListDueReply>, 
     context.pinned.lock().forget(|directory, next| {
         next.0 <= op.until && (!share.owns(directory.shard()) || is_listed && !listed.contains(&directory.0))
     });
-    // Shards running 0.2.0 report only the last visit.
+    // Shards running 0.2.0 report only the scheduled visit time of the last listed directory, not the first.
     let first =
         |reply: &pb::ListDueReply| if reply.first_visit == 0 { reply.last_visit } else { reply.first_visit };
     let visits = replies.iter().filter(|reply| !reply.directories.is_empty()).map(first);
     let due_at = visits.min().map(|visit| Time(visit.saturating_add(context.grace_ns())));
-    // A host that did not reply may be the one that is furthest behind. A job that makes no progress also
-    // stays late.
+    // Update the lateness only from complete replies, because a host that did not reply may be the one that
+    // is furthest behind. The collector also stays late while a job makes no progress.
     if is_whole && (due_at.is_some() || job::next(context).is_none()) {
         context.lateness.lock().found(due_at, context.now());
     } else {

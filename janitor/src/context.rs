@@ -54,20 +54,20 @@ pub(crate) struct JanitorContext {
     pub garbage: Notify,
     /// Number of times that this janitor has created garbage, which may be in the shards of other janitors.
     garbage_made: AtomicU64,
-    /// Work that garbage rounds pass on to the chosen janitor.
+    /// Findings from erasing garbage that are reported to the chosen (lead) janitor, which acts on them.
     pub referred: Mutex<Referred>,
     /// Signals that there may be something to repair.
     pub damage: Notify,
     /// Signals that a shard may have lost shared references (loans).
     pub unsure: Notify,
-    /// The shards that had marked versions in the last garbage round.
+    /// The shards that had file versions marked for restriping in the last garbage round.
     pub marked: watch::Sender<BTreeSet<ShardId>>,
     /// Total size of all blocks that this janitor has written.
     pub bytes_moved: AtomicU64,
     pub headway: Mutex<Headway>,
     /// Disks that this janitor has found empty.
     pub found_empty: Mutex<BTreeSet<BlockServiceId>>,
-    /// Reported objects with corrupt contents, and when they were read.
+    /// The objects in buckets that were reported and found to have corrupt contents, and when they were read.
     pub corrupt_objects: Mutex<std::collections::BTreeMap<u64, std::time::Instant>>,
     /// Files without redundancy, while disks are missing.
     pub at_risk: Mutex<pb::FilesAtRisk>,
@@ -83,13 +83,14 @@ pub(crate) struct JanitorContext {
     pub lateness: Mutex<Lateness>,
     pub momentum: Mutex<Momentum>,
     pub settled: Mutex<SettledDirectories>,
-    /// The state from which scans of indexed directories continue (GC-16).
+    /// The state from which the collector's scans of indexed directories resume (GC-16).
     pub last_looks: Mutex<PreviousVisits>,
-    /// Large directories with versions that were read a short time ago (GC-18).
+    /// Large directories with object versions that the collector has read recently, and skips for now
+    /// (GC-18).
     pub rests: Mutex<VisitCooldowns>,
     /// The parts of shared collection jobs that this janitor has finished.
     pub parts: Mutex<FinishedJobParts>,
-    /// The progress of jobs, until the registry has it.
+    /// The progress of jobs that the registry has not stored yet.
     pub jobs: Mutex<Vec<pb::JobProgress>>,
     /// The instant up to which totals have been propagated.
     pub propagated: Mutex<Propagated>,
@@ -168,22 +169,22 @@ impl JanitorContext {
         map.janitor.as_ref().is_some_and(|janitor| janitor.alive && janitor.boot == self.boot)
     }
 
-    /// Whether the cluster has switched to the level with snapshots and collection.
+    /// Whether the cluster has switched to the feature level with snapshots and collection.
     pub fn has_past(&self) -> bool {
         self.map.get().level >= LEVEL_PAST
     }
 
-    /// Whether the cluster has switched to the level at which files share contents.
+    /// Whether the cluster has switched to the feature level at which files share contents.
     pub fn has_loans(&self) -> bool {
         self.map.get().level >= LEVEL_LOANS
     }
 
-    /// Returns whether history may be collected, which requires that the cluster is not in doubt.
+    /// Returns whether history may be collected, which requires that no clock jump or restore is suspected.
     pub fn collects(&self) -> bool {
         self.has_past() && !DestructiveWork::Collection.waits(&self.map.get())
     }
 
-    /// Returns the grace period for which every dead entry is kept, in nanoseconds.
+    /// Returns the grace period for which every deleted entry is retained, in nanoseconds.
     pub fn grace_ns(&self) -> u64 {
         match self.map.get().grace_ns {
             0 => u64::try_from(GRACE.as_nanos()).unwrap_or(u64::MAX),
@@ -250,8 +251,8 @@ impl JanitorContext {
         emptied.any(|info| !empty.contains(&BlockServiceId(info.id)))
     }
 
-    /// Returns whether backups have failed for so long that garbage no longer waits for them. Optional moves
-    /// then stop, because each one takes blocks away from the last backup.
+    /// Returns whether backups have failed for so long that erasing garbage no longer waits for them.
+    /// Optional block moves then stop, because each one erases blocks that the last backup references.
     pub fn are_backups_overdue(&self) -> bool {
         eggs_proto::backups::are_overdue(&self.map.get())
     }
@@ -262,7 +263,7 @@ impl JanitorContext {
         !self.are_backups_overdue() && !DestructiveWork::Erasure.waits(&self.map.get())
     }
 
-    /// Charges a step to the daily budget for sending to buckets.
+    /// Charges a tiering step to the daily budget for sending to buckets.
     pub fn spend(&self, step: Step, span: &pb::Span) -> Result<(), ClientError> {
         let bytes_max = self.settings.cloud_daily_gb.saturating_mul(1_000_000_000);
         let limits = (bytes_max, self.settings.cloud_daily_requests);
@@ -289,8 +290,8 @@ impl JanitorContext {
         report
     }
 
-    /// Builds the backup report. The horizons make every map larger, so they are omitted if this is the only
-    /// janitor.
+    /// Builds the backup report. The limits on which garbage may be erased (horizons) make every cluster map
+    /// larger, so they are omitted if this is the only janitor.
     fn backup_report(&self) -> pb::BackupReport {
         let map = self.map.get();
         let now = self.now();
@@ -329,7 +330,8 @@ impl JanitorContext {
         })
     }
 
-    /// Makes a heartbeat. A janitor that is neither chosen nor has a share has nothing to report.
+    /// Builds a heartbeat. A janitor reports no tasks unless it is the chosen (lead) janitor or has a share
+    /// of the work.
     pub fn heartbeat(&self, host: &str, address: &str) -> Op {
         let works = self.works();
         let share = self.share();
@@ -362,7 +364,7 @@ impl JanitorContext {
     }
 }
 
-/// Returns the reports of all janitors except the one with this `boot`.
+/// Returns the maintenance reports of all janitors except the one with this `boot` id.
 pub(crate) fn others(map: &pb::ClusterMapReply, boot: u64) -> impl Iterator<Item = &pb::JanitorUpkeep> {
     let members = map.janitor.iter().flat_map(|janitor| &janitor.members);
     members.filter(move |member| member.boot != boot).filter_map(|member| member.upkeep.as_ref())

@@ -25,7 +25,8 @@ use crate::unknown_blocks;
 
 /// Number of disks that are scrubbed concurrently.
 const DISKS_IN_FLIGHT: usize = 8;
-/// Length of one turn. Progress is stored after each turn, and waiting disks then get theirs.
+/// How long one disk is scrubbed at a time (a turn). Progress is stored after each turn, and waiting disks
+/// then get theirs.
 const TURN: Duration = Duration::from_secs(10);
 /// The pause after a turn without progress. It doubles up to `PAUSE_MAX`.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -38,7 +39,7 @@ pub(crate) async fn run(context: &JanitorContext) {
     let mut pause = PAUSE;
     loop {
         context.until(|map| context.is_chosen(map) && due(map).next().is_some()).await;
-        // This map has the keys of the disks, and the progress of the last turn.
+        // Fetch a map that has the keys of the disks, and the scrub progress that was last stored.
         let map = context.registry.map(true).await.unwrap_or_default();
         let turns =
             stream::iter(due(&map).map(|(disk, scrub)| take_turn(context, disk, scrub)).collect::<Vec<_>>());
@@ -57,7 +58,7 @@ pub(crate) async fn run(context: &JanitorContext) {
     }
 }
 
-/// Whether the cluster is degraded until a disk is checked.
+/// Whether a readable disk is unverified, so that the cluster counts as degraded until that disk is scrubbed.
 fn has_urgent(map: &pb::ClusterMapReply) -> bool {
     map.block_services.iter().any(|disk| flags::readable(disk.flags) && disk.is_unverified())
 }
@@ -165,8 +166,8 @@ async fn check_blocks(
         let kind = match verdict {
             BlockVerdict::Right => continue,
             BlockVerdict::Missing => pb::BadBlockKind::BadBlockMissing,
-            // A refusal means that this id has different contents, or that the disk has been lost in the
-            // meantime. A rebuild is harmless in either case.
+            // A refusal means that the block with this id has different contents, or that the disk has been
+            // lost in the meantime. A rebuild is harmless in either case.
             BlockVerdict::Corrupt | BlockVerdict::Refused(_) => pb::BadBlockKind::BadBlockCorrupt,
             BlockVerdict::Unknown(why) => {
                 unchecked = Some(why);
@@ -207,8 +208,8 @@ async fn sweep(
     disk: &pb::BlockServiceInfo,
     scrub: &mut pb::DiskScrub,
 ) -> Result<(), String> {
-    // Spare the blocks that the cluster from which this one was restored wrote later, because its backups may
-    // reference them. `backups::leftovers` erases those blocks.
+    // If this cluster was restored, spare the blocks that the original cluster wrote after the backup,
+    // because its later backups may reference them. `backups::leftovers` erases those blocks.
     let spared = context.read_registry(pb::ReadRegistry::default()).await?.skipped_blocks;
     let began = Instant::now();
     while scrub.shards_swept < SHARDS.into() && began.elapsed() < TURN {

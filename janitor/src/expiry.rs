@@ -56,7 +56,7 @@ fn may_delete(context: &JanitorContext, map: &pb::ClusterMapReply) -> bool {
     context.is_chosen(map) && map.level >= LEVEL_0_4_0 && !DestructiveWork::Collection.waits(map)
 }
 
-/// Whether a directory has `expire` of its own, or had it recently.
+/// Whether a directory has its own `expire` policy, or had one recently.
 fn is_top(place: &pb::DirectoryPlaces) -> bool {
     let Some(own) = place.retention.as_ref().filter(|_| place.owner != 0) else { return false };
     let former = own.before.iter().filter_map(|former| former.kept);
@@ -81,7 +81,8 @@ async fn expiry_of(
 /// State carried over from the last round.
 #[derive(Default)]
 struct ExpiryState {
-    /// For each shard, its log index before its tops were requested, and those tops.
+    /// For each shard, the directories with their own `expire` policy (tops), and the shard's log index from
+    /// before they were listed.
     shards: BTreeMap<ShardId, (u64, Vec<InodeId>)>,
     trees: BTreeMap<InodeId, ExpiringTree>,
     /// The time at which a round is needed, even if no shard logs anything.
@@ -108,8 +109,8 @@ impl ExpiryState {
             return Ok(());
         }
         let with_policy = self.shards.values().flat_map(|(_, tops)| tops).copied().collect::<BTreeSet<_>>();
-        // A tree that has lost its own policy is still tracked while it inherits one, because the walk of the
-        // enclosing tree has skipped it.
+        // A tree whose own `expire` policy was removed is still tracked while it inherits one, because the
+        // walk of the enclosing tree has skipped it.
         let tops = with_policy.iter().chain(self.trees.keys()).copied().collect::<BTreeSet<_>>();
         if tops.is_empty() {
             return Ok(());
@@ -126,8 +127,8 @@ impl ExpiryState {
         Ok(())
     }
 
-    /// Fetches the tops of the shards that have logged something since the last request. Returns whether
-    /// there were any such shards.
+    /// Fetches the directories with their own `expire` policy (tops) from the shards that have logged
+    /// something since the last request. Returns whether there were any such shards.
     async fn find_tops(
         &mut self,
         context: &JanitorContext,
@@ -184,7 +185,8 @@ impl ExpiryState {
 
 struct ExpiryRound<'a> {
     context: &'a JanitorContext,
-    /// The places of the tops. They may be as old as the round, so no file is deleted based on them alone.
+    /// The parents and policies of the directories with their own `expire` policy. These may be as old as the
+    /// round, so no file is deleted based on them alone.
     places: Places,
     next_at: Time,
     /// Number of files and uploads deleted.

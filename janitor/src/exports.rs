@@ -52,7 +52,7 @@ const BUCKET_AGE_MAX: Duration = Duration::from_secs(3600);
 struct OpenBucket {
     bucket: Bucket,
     opened: Instant,
-    /// The leader epoch with which this janitor has marked the bucket.
+    /// The leader epoch that this janitor has written to the bucket's ownership marker.
     marked: Option<pb::Reign>,
 }
 
@@ -73,7 +73,8 @@ impl OpenBucket {
         Ok(())
     }
 
-    /// Keeps marking the bucket, since a round may take days. Returns if another cluster owns the bucket.
+    /// Keeps updating the bucket's ownership marker, since an export round may take days. Returns only if
+    /// another cluster owns the bucket.
     async fn until_foreign(&mut self, context: &JanitorContext, export: &pb::Export) {
         while !matches!(self.mark(context, export).await, Err(ExportRoundError::Foreign)) {
             sleep(poll_interval(context)).await;
@@ -193,7 +194,8 @@ async fn until_removed(context: &JanitorContext, id: u64) {
     }
 }
 
-/// Runs one round after another. Each reads the export again, since another janitor may have worked on it.
+/// Runs the rounds of one export in a loop. Each round reads the export's record again, since another janitor
+/// may have worked on it.
 async fn rounds(context: &Arc<JanitorContext>, id: u64) {
     let mut kept = None;
     loop {
@@ -213,7 +215,8 @@ async fn run_round_and_pause(
     kept: Option<OpenBucket>,
 ) -> Option<OpenBucket> {
     let ours = birthmarks(&context.map.get());
-    // A new registry leader has no store fingerprints yet. The next poll tries again.
+    // A new registry leader does not know the fingerprints of the metadata daemons' data directories yet. The
+    // next poll tries again.
     if ours.is_empty() && stores_outcomes(context) {
         return None;
     }
@@ -242,7 +245,7 @@ async fn run_round_and_pause(
     outcome.ok()
 }
 
-/// Records this cluster as the owner of the export, unless it is a copy of the owner.
+/// Records this cluster as the owner of the export, unless this cluster is a copy of the owning cluster.
 async fn claim(
     context: &JanitorContext,
     export: &mut pb::Export,
@@ -281,7 +284,8 @@ async fn report_failure(context: &JanitorContext, export: pb::Export, why: &Expo
     }
 }
 
-/// Whether the registry keeps `outcome` and `left_out`. Without them, every problem counts as a failure.
+/// Whether the registry stores an export's `outcome` and `left_out`. Without them, every problem counts as a
+/// failure.
 fn stores_outcomes(context: &JanitorContext) -> bool {
     context.map.get().level >= LEVEL_0_4_0
 }
@@ -302,7 +306,8 @@ async fn round(
     instants.insert(at);
     let has_count = stores_outcomes(context);
     if !has_count {
-        // Otherwise each round would list the whole tree, for a count that is not stored.
+        // Treat the count of left-out entries as known. Otherwise each round would list the whole tree, for a
+        // count that the registry does not store.
         export.left_out = Some(pb::LeftOut::default());
     }
     let trees = Trees::new(&context.client)
@@ -411,7 +416,8 @@ async fn settled_instant(
         // Take the instant first, so that both checks see everything that happened up to it.
         let instant = context.now();
         let usage = context.client.patient_census(instant).await?.usage(directory).await?;
-        // The directory is not lost yet: the removal may be refused.
+        // A removal that has only begun does not mean that the directory is gone, because the removal may
+        // still be refused.
         let is_marked = check_not_removed(context, directory).await? == RemovalState::Begun;
         // `undelete` without `-r` brings the directory back empty.
         let is_emptied =

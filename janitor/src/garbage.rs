@@ -1,9 +1,9 @@
 //! Erases blocks that no file needs: replaced blocks, blocks of purged files, and blocks that writers have
-//! abandoned. Also releases the shared references (loans) of such files, which may purge their lenders in
-//! turn.
+//! abandoned. Also releases such files' references to shared data (loans), which may purge the source files
+//! in turn.
 //!
-//! Each janitor does this for the shards of its share. Janitors that make no backups take their horizons from
-//! the map (ADR 0066).
+//! Each janitor does this for the shards assigned to it. Janitors that make no backups learn from the cluster
+//! map which garbage the backups still need (the horizons, ADR 0066).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -38,7 +38,7 @@ const GATHER: Duration = Duration::from_secs(2);
 const MAP_AGE_MAX: Duration = Duration::from_millis(500);
 const UNSURE: &str = "after `eggsctl recover`, the space of purged files is not freed until fsck has run";
 
-/// Results of one round over the shards of a share.
+/// Results of one round of erasing garbage in this janitor's shards.
 #[derive(Debug, Default)]
 struct GarbageRound {
     erased: u64,
@@ -79,7 +79,8 @@ pub(crate) async fn run(context: &JanitorContext) {
     }
 }
 
-/// Waits until this janitor has shards, or is the chosen one, which acts on the findings of the others.
+/// Waits until this janitor has shards, or is the chosen (lead) janitor, which acts on the findings of the
+/// others.
 async fn until_it_takes_part(context: &JanitorContext) {
     let takes_part =
         |map: &pb::ClusterMapReply| context.is_chosen(map) || share(map, context.boot) != Share::NONE;
@@ -90,8 +91,9 @@ async fn until_it_takes_part(context: &JanitorContext) {
 }
 
 impl GarbageRound {
-    /// Processes this janitor's shards, and then again the shards whose garbage needed a new backup. Then
-    /// follows chains of shared references into any shard, until the other shards have waited for `interval`.
+    /// Erases the garbage of this janitor's shards, and revisits the shards whose garbage needed a new
+    /// backup. Then follows chains of shared references into any shard, but for no longer than `interval`,
+    /// because the other shards wait meanwhile.
     async fn go(context: &JanitorContext, interval: Duration) -> GarbageRound {
         let map = context.map.get();
         let own = share(&map, context.boot);
@@ -114,8 +116,8 @@ impl GarbageRound {
         round.into_inner()
     }
 
-    /// Passes marked versions and possibly lost shared references to the chosen janitor, which starts that
-    /// work for all janitors.
+    /// Reports file versions that are marked for restriping, and possibly lost shared references, to the
+    /// chosen (lead) janitor, which starts the resulting work for all janitors.
     fn refer(&self, context: &JanitorContext) {
         let mut referred = context.referred.lock();
         referred.marked.clone_from(&self.marked);
@@ -156,8 +158,8 @@ impl GarbageRound {
     }
 }
 
-/// Asks the chosen janitor for new backups, and waits until the horizons of `shards` are later than in the
-/// map `before`.
+/// Asks the chosen (lead) janitor for new backups, and waits until the time up to which garbage may be erased
+/// (the horizon) is later for `shards` than in the map `before`.
 async fn ask_for_backups(context: &JanitorContext, before: &pb::ClusterMapReply, shards: &BTreeSet<ShardId>) {
     context.referred.lock().backups_wanted += 1;
     let of = |map: &pb::ClusterMapReply, shard: ShardId| {
@@ -184,8 +186,8 @@ pub(crate) async fn follow_others(context: &JanitorContext) {
     );
 }
 
-/// Wakes [`run`] when the cluster enters or leaves a state of doubt. After a restore, the first round lets
-/// the shards confirm their shared references.
+/// Wakes [`run`] when erasure is suspended because of a suspected clock jump or restore, and when it resumes.
+/// After a restore, the first round lets the shards confirm their shared references.
 async fn follow_doubts(context: &JanitorContext) {
     let mut seen = 0;
     loop {
@@ -255,8 +257,8 @@ async fn collect_next(context: &JanitorContext, round: &Mutex<GarbageRound>) {
     let promises = &context.backups.promises(map);
     let of_shard = |shard: ShardId| async move {
         let horizon = if DestructiveWork::Erasure.waits(map) {
-            // The shard lists nothing for this horizon, but still reports whether it may have lost shared
-            // references.
+            // The shard lists no garbage for this default cutoff (horizon), but still reports whether it may
+            // have lost shared references.
             Some(pb::GarbageHorizon::default())
         } else if context.is_chosen(map) {
             promises.as_ref().map(|promises| promises.horizon(shard.into(), now))
@@ -310,7 +312,8 @@ async fn collect(
     }
 }
 
-/// Releases the shared references that a shard has listed, as far as the lenders' shards reply.
+/// Releases the references to shared data that a shard has listed as garbage, skipping those whose source
+/// file is on a shard that does not reply.
 async fn return_loans(
     context: &JanitorContext,
     listed_by: ShardId,

@@ -1,5 +1,5 @@
-//! Carries out the handovers that users have requested: `publish`, and moves to other areas, of trees with
-//! settings (SE-1).
+//! Carries out the handovers that users have requested. A handover transfers a tree's settings to a new tree,
+//! for `publish` or for a move to another access area (SE-1).
 //!
 //! [`Handover`] implements the steps. A request stays in the registry until all steps are done, so the next
 //! janitor finishes what this one began.
@@ -16,8 +16,8 @@ use crate::context::JanitorContext;
 
 /// Interval for polling the registry while the map shows an unfinished handover.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// Marking that makes no progress for this long is retried in the next round, so that other handovers can
-/// proceed. Delegations expire sooner.
+/// If marking a tree as an access area makes no progress for this long, it is retried in the next round, so
+/// that other handovers can proceed. Delegations expire sooner.
 const BUSY_MAX: Duration = Duration::from_secs(10);
 
 pub(crate) async fn run(context: &JanitorContext) {
@@ -30,7 +30,8 @@ pub(crate) async fn run(context: &JanitorContext) {
     }
 }
 
-/// Carries out the handovers one after another, since each may need the settings that an earlier one brings.
+/// Carries out the handovers of tree settings one after another, since each may need the settings that an
+/// earlier one transfers.
 async fn round(context: &JanitorContext) {
     let mut unsettled = BTreeSet::new();
     for request in Handover::unfinished(&context.client).await.unwrap_or_default() {
@@ -66,10 +67,12 @@ async fn make(context: &JanitorContext, request: &pb::Handover) -> Result<Result
     begun.protect().await?;
     let Err(refusal) = make_from_start(context, request).await? else { return Ok(Ok(())) };
     if begun.is_switched().await? {
-        // The new tree is in use, so it keeps what it has received. The next attempt finishes the handover.
+        // The new tree is in use, so it keeps the settings that it has received. The next attempt finishes
+        // the handover.
         return Err(refusal);
     }
-    // The marks from an earlier attempt would open the new tree to the users of the old one.
+    // Clear the access area marks from an earlier attempt, which would give the users of the old tree access
+    // to the new one.
     for (area, _) in begun.areas() {
         mark(context, area, AreaState::Clearing).await?;
     }
@@ -92,14 +95,15 @@ async fn make_from_start(context: &JanitorContext, request: &pb::Handover) -> Re
     };
     match if_final(prepare_and_switch(context, &mut handover).await)? {
         Ok(()) => finish(&mut handover, Ok(())).await,
-        // Another program has changed the names. The next attempt copies what is missing.
+        // Another program has already put the new tree in place. The next attempt copies the missing
+        // settings.
         Err(refusal) if handover.is_switched().await? => Err(refusal),
         Err(refusal) => undo(context, &mut handover).await.map(|()| Err(refusal)),
     }
 }
 
-/// Finishes a handover after the switch. The switch cannot be undone, so a refusal is only reported. The user
-/// then leaves the old tree in place.
+/// Finishes a handover after the new tree has replaced the old one. That switch cannot be undone, so a
+/// refusal is only reported. The requester then does not remove the old tree.
 async fn finish(handover: &mut Handover, copied: Result<()>) -> Result<Result<()>> {
     let finished = if_final(handover.finish().await)?;
     Ok(copied.and(finished).map_err(|error| ClientError::Refused {

@@ -20,8 +20,8 @@ const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(300);
 /// A pause is this many times as long as the round before it.
 const PAUSE_FACTOR: u32 = 4;
-/// History that stays above its limit is recounted this many times per grace period, because entries leave
-/// the grace period and snapshots expire.
+/// History that stays above its limit is recounted this many times per grace period, because entries become
+/// removable as their grace period ends and as snapshots expire.
 const COUNTS_PER_GRACE: u64 = 4;
 /// The search for policies without parity queries all shards, so it runs at most once in this many rounds.
 const ROUNDS_PER_SEARCH: u32 = 6;
@@ -45,7 +45,7 @@ pub(crate) async fn run(context: &JanitorContext) {
 struct LastHistoryCount {
     past_bytes: u64,
     limit: u64,
-    /// Bytes that the limit cannot remove.
+    /// Bytes of history that cannot be removed to meet the limit.
     fixed_bytes: u64,
     again_at: Time,
 }
@@ -62,7 +62,8 @@ struct QuotaMonitor {
 
 impl QuotaMonitor {
     async fn round(&mut self, context: &JanitorContext) -> eggs_trees::Result {
-        // The janitor's own map is not renewed when only these numbers change.
+        // Fetch a fresh map, because the janitor's own map is not renewed when only the shards' log indexes
+        // change.
         let map = context.client.cluster_map().await.map_err(about_cluster)?;
         let shards = map.groups.iter().filter(|place| place.group < u32::from(SHARDS));
         let logged = shards.map(|place| place.applied_index).fold(0, u64::wrapping_add);
@@ -129,8 +130,8 @@ impl QuotaMonitor {
         }
     }
 
-    /// Reports the nearly full quotas. A full history is normal, so it is reported only if the limit cannot
-    /// free space in it.
+    /// Reports the nearly full quotas. History that fills its limit is normal, so only the history that
+    /// cannot be removed counts towards that limit here.
     fn report(&self, context: &JanitorContext, quotas: &[(TreePath, InodeId, Usage)]) {
         let described = quotas.iter().filter_map(|(path, directory, usage)| {
             let fixed_bytes = self.histories.get(directory).map_or(0, |counted| counted.fixed_bytes);

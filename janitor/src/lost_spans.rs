@@ -11,14 +11,15 @@ use crate::context::JanitorContext;
 
 /// Maximum number of files named in one log message.
 const NAMED_MAX: usize = 16;
-/// Maximum number of files whose borrowers are looked up, since repair waits in the meantime.
+/// Maximum number of files for which the janitor looks up the other files that share their data, since repair
+/// waits in the meantime.
 const ASKED_MAX: usize = 256;
 
 /// The distinct lost spans that a round has found. The set is capped at the size of the queue (JA-5).
 #[derive(Debug, Default)]
 pub(crate) struct LostSpans {
     all: BTreeSet<SpanKey>,
-    /// Number of these spans that are already counted by the task of the disk with the most lost spans.
+    /// Number of lost spans that are already counted by the repair task of the disk with the most lost spans.
     on_worst_disk: u64,
 }
 
@@ -59,14 +60,14 @@ impl LostSpans {
         }
     }
 
-    /// The number of new spans, and their files.
+    /// Returns the number of lost spans that are not in `before`, and the files that they belong to.
     fn new_since(&self, before: &LostSpans) -> (usize, BTreeSet<InodeId>) {
         let new = || self.all.difference(&before.all);
         (new().count(), new().map(|key| key.file).collect())
     }
 }
 
-/// Returns the files that borrow from `files`, directly or indirectly, as far as the shards reply.
+/// Returns the files that share data from `files`, directly or indirectly, as far as the shards reply.
 async fn borrowers(context: &JanitorContext, files: &BTreeSet<InodeId>) -> BTreeSet<InodeId> {
     let mut found = BTreeSet::new();
     if !context.has_loans() {

@@ -1,7 +1,7 @@
-//! Removes the copies left behind by moves to other areas that were killed (ADR 0058).
+//! Removes the partial copies left behind when a move to another access area was killed (ADR 0058).
 //!
-//! A mover holds a liveness key in a directory next to its copy. That directory has a policy, so its shard
-//! lists it.
+//! A process that moves a tree holds a liveness key in a directory next to its copy. That directory has a
+//! policy of its own, so its shard can list it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,17 +17,18 @@ use eggs_rules::doubt::DestructiveWork;
 use crate::aging::tops_of;
 use crate::context::JanitorContext;
 
-/// Minimum time between rounds. A mover briefly has no key when it starts and when it ends, so the key must
-/// be missing in two rounds that are this far apart.
+/// Minimum time between searches for killed moves. A moving process briefly has no liveness key when it
+/// starts and when it ends, so the key must be missing in two searches that are this far apart.
 const PAUSE_MIN: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 struct KilledMoveMonitor {
-    /// Each shard's log index before a search that found no mover. Unchanged shards are skipped, so an idle
-    /// cluster stays asleep.
+    /// Each shard's log index before a search that found no move in progress. Unchanged shards are skipped,
+    /// so an idle cluster stays asleep.
     searched: BTreeMap<ShardId, u64>,
     without_key: BTreeSet<InodeId>,
-    /// The directories of each shard that have such a policy for another reason.
+    /// The directories of each shard that retain no history, like the scratch directory of a move, but do not
+    /// belong to a move.
     others: BTreeMap<ShardId, BTreeSet<InodeId>>,
 }
 
@@ -104,16 +105,16 @@ async fn remove_copy(context: &JanitorContext, mover: &DirectoryEntry) -> Result
     let client = &context.client;
     let parent = client.directory_inode(mover.parent).await?;
     let name = mover.name.strip_suffix(MOVER).unwrap_or_default();
-    // Rename the copy first. A mover that was only disconnected must not give the final name to a
-    // half-removed copy.
+    // Rename the copy before removing it. A moving process that was only disconnected must not be able to
+    // give the final name to a half-removed copy.
     let taken = [name, b"-old"].concat();
     match parent.rename_to(name, &parent, &taken, Replace::Refuse).await {
         Err(error) if error.refusal().is_some() => {}
         renamed => drop(renamed?),
     }
     if let Ok(copy) = parent.lookup(&taken).await {
-        // Any writer can give a tree such a name, but must not be able to remove the tree's settings that
-        // way.
+        // Do not remove a tree that has settings. Any writer can name a tree like an abandoned copy, but must
+        // not be able to remove the tree's settings that way.
         if !copy.inode.is_directory() || client.settings_in_tree(copy.inode).await?.is_empty() {
             Internal(client).remove_tree(&parent, &taken).await?;
         }

@@ -18,7 +18,7 @@ const STATE_BYTES_MAX: usize = 300;
 #[derive(Debug, Default)]
 pub(crate) struct Board {
     tasks: Mutex<BTreeMap<(i32, u64), TrackedTask>>,
-    /// When the repair of the disks that are down begins.
+    /// For each offline disk, when its repair will begin.
     pub outlooks: Mutex<Vec<pb::RepairOutlook>>,
 }
 
@@ -48,15 +48,15 @@ impl Board {
         self.update(kind, about, now, |task| task.state = state);
     }
 
-    /// Resets a task's rate. Use this when the remaining work cannot be done now, so that the former rate
-    /// does not predict the end.
+    /// Resets a task's rate. Use this when the remaining work cannot be done now, so that no finishing time
+    /// is estimated from the former rate.
     pub fn stand_still(&self, kind: Kind, about: u64, now: Time) {
         if let Some(entry) = self.tasks.lock().get_mut(&(kind.into(), about)) {
             entry.rate = new_rate(kind, now);
         }
     }
 
-    /// Keeps only those tasks of a kind that are about these subjects.
+    /// Removes the tasks of a kind whose subject `keep` rejects.
     pub fn retain(&self, kind: Kind, keep: impl Fn(u64) -> bool) {
         self.tasks.lock().retain(|&(of, about), _| of != i32::from(kind) || keep(about));
     }

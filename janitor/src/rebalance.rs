@@ -90,7 +90,7 @@ async fn choose_in_page(
     Ok(())
 }
 
-/// Moves the block of a span, unless the plan is out of date.
+/// Moves a span's block off the source disk of a rebalancing plan, unless the plan is out of date.
 async fn relieve(context: &JanitorContext, plan: &Plan, share: Share, key: SpanKey) {
     let only: Vec<u64> = plan.takers(&context.disks()).iter().map(|id| id.0).collect();
     if only.is_empty() || context.share() != share || context.is_repairing() {

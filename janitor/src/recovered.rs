@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::context::JanitorContext;
 
-/// The pause after a run, since it reads all metadata.
+/// The pause after each fsck run, since fsck reads all metadata.
 const PAUSE: Duration = Duration::from_secs(600);
 
 pub(crate) async fn run(context: &JanitorContext) {

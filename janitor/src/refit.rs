@@ -1,4 +1,5 @@
-//! Re-encodes one fitted span (JA-17): in a better layout for `spread`, and in a narrower one for `repair`.
+//! Re-encodes one span that has an automatically chosen (fitted) layout (JA-17): in a better layout for
+//! `spread`, and in one with fewer blocks for `repair`.
 
 use std::sync::atomic::Ordering;
 use std::time::Instant;
@@ -30,8 +31,8 @@ pub(crate) async fn improve(
     store(context, key.file, &span, layout).await.map(Some)
 }
 
-/// Re-encodes a span in a narrower layout. Returns `None` if the span is exact or unreadable, or if no layout
-/// fits.
+/// Re-encodes a span in a layout with fewer blocks. Returns `None` if the span's layout is fixed or the span
+/// is unreadable, or if no layout fits.
 pub(crate) async fn narrow(
     context: &JanitorContext,
     key: SpanKey,

@@ -59,14 +59,14 @@ pub(crate) async fn run(context: &Arc<JanitorContext>) {
     let mut lost = LostSpans::default();
     let mut pause = PAUSE;
     let mut was_first = false;
-    // Nothing increments this counter, but scripts written for 0.5.0 may read it.
+    // This counter is never incremented, but scripts written for 0.5.0 may read it.
     metrics::counter!("eggs_janitor_helped_blocks_total").increment(0);
     loop {
         let share = context.share();
         let disks = context.disks();
         let has_left = std::mem::replace(&mut was_first, share.is_first()) && !share.is_first();
         if has_left || share == Share::NONE {
-            // Another janitor does this search now, so the local results would become stale.
+            // Another janitor now determines which disks are empty, so the local results would become stale.
             context.board.retain(Repair, |about| about == 0);
             empty.clear();
             context.found_empty.lock().clear();
@@ -142,7 +142,7 @@ pub(crate) async fn run(context: &Arc<JanitorContext>) {
             () = tokio::time::sleep(wait) => pause = (pause * 2).min(PAUSE_MAX),
             () = context.damage.notified() => pause = PAUSE,
             () = round.overtaken() => pause = PAUSE,
-            // The last of the other janitors may have finished.
+            // Wake early when the last of the other janitors may have finished repairing a disk.
             () = context.until(|map| !finished(map).is_subset(&before)), if share.is_first() => {}
         }
     }
@@ -154,7 +154,7 @@ fn worst_disk(map: &pb::ClusterMapReply) -> Option<BlockServiceId> {
     disk_repairs(map).max_by_key(|task| (task.spans_lost, task.about)).map(|task| BlockServiceId(task.about))
 }
 
-/// The disks on which no janitor has a span left, each with the number of repaired spans.
+/// The disks on which no janitor has a span left to repair, each with the number of repaired spans.
 fn finished(map: &pb::ClusterMapReply) -> BTreeSet<(u64, u64)> {
     let finished = disk_repairs(map).filter(|task| task.spans_done == task.spans_total);
     finished.map(|task| (task.about, task.spans_done)).collect()
@@ -187,7 +187,7 @@ struct RepairRound {
 #[derive(Debug, Default)]
 struct RepairRoundProgress {
     tallies: BTreeMap<BlockServiceId, DiskRepairTally>,
-    /// The disks on which the spans of the queue have bytes to move, and how many.
+    /// For each queued span, the disks on which it has bytes to move, and how many.
     parts: BTreeMap<SpanKey, Vec<SpanOnDisk>>,
     lost: LostSpans,
     done: u64,
@@ -336,7 +336,8 @@ impl RepairRound {
             } else if search.is_empty() {
                 nothing_on.push(service);
             } else if search.has_found() || unanswered.first().is_none() {
-                // The disk has files of other shares, or this janitor's remaining spans are gone.
+                // Record that the search has ended, even if it queued nothing: the files on the disk may
+                // belong to other janitors, or this janitor's remaining spans may be gone.
                 self.update(service, searched);
             }
         }
@@ -372,8 +373,8 @@ impl RepairRound {
             tally.bytes_left += bytes;
             *tally.redundancies.entry(need.redundancy).or_default() += 1;
         });
-        // This must follow the tally update, because a worker may now finish the span for another disk and
-        // subtract its parts.
+        // Record the span's bytes on this disk only after updating the tally, because a worker may now finish
+        // the span for another disk and subtract them.
         self.progress.lock().parts.entry(key).or_default().push(SpanOnDisk {
             service,
             bytes,
@@ -404,7 +405,8 @@ impl RepairRound {
             match self.pop(all) {
                 Some(key) => return Some(key),
                 None if all => return None,
-                // Time out, because the head start ends even if nothing more is found.
+                // Use a timeout, because repairs begin after the search's head start even if no more spans
+                // are found.
                 None => drop(tokio::time::timeout(HEAD_START_TIME, waiting).await),
             }
         }
@@ -419,8 +421,8 @@ impl RepairRound {
         }
     }
 
-    /// Completes when a worker must not wait for its turn, because the next span has no redundancy left or
-    /// the round is over.
+    /// Completes when a repair worker must stop yielding to users, because the next span has no redundancy
+    /// left or the round is over.
     async fn until_pressing(&self) {
         loop {
             let found_all = self.found_all.load(Ordering::Acquire);
@@ -561,7 +563,8 @@ impl RepairRound {
                 let failed = failed.map(|tally| waits(tally.failed, &tally.trouble));
                 let state = failed.or_else(|| waiting.get(&service).cloned());
                 let state = state.or_else(|| unanswered.map(ToString::to_string)).unwrap_or_default();
-                // The last attempt may have come before everything was found.
+                // Check for a stall again, because the last repair attempt may have ended before the search
+                // had found all spans.
                 if tallies.get(&service).is_some_and(DiskRepairTally::is_stalled) {
                     board.stand_still(Repair, service.0, self.context.now());
                 }

@@ -1,7 +1,7 @@
 //! Rewrites the files below a directory whose policies have changed since the files were written.
 //!
-//! Files with pieces wait for a second pass. By then their lenders in the tree are rewritten, so most of them
-//! can keep sharing.
+//! Files with shared ranges (pieces) wait for a second pass. By then their source files in the tree are
+//! rewritten, so most of them can keep sharing.
 //!
 //! A job's cursor is the path to its current position: for each directory on the path, its id and the name
 //! that was reached. The registry gets the cursor with every heartbeat, and a starting janitor continues from
@@ -46,9 +46,9 @@ struct RestripePosition {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, prost::Enumeration)]
 enum RestripePass {
-    /// The first pass, which rewrites plain files.
+    /// The first pass, which rewrites the files that have no shared ranges.
     Plain = 0,
-    /// The first pass, after it has encountered a file with pieces.
+    /// The first pass, after it has encountered a file with shared ranges (pieces).
     MetPieces = 1,
     Pieces = 2,
 }
@@ -75,7 +75,8 @@ impl RestripeCursor {
         if told.len() < way.len()
             && let Some(last) = told.last_mut()
         {
-            // The directory with this name is not done, so the next run must begin a little before it.
+            // The subdirectory with this name is not finished, so shorten the name to make the next run
+            // resume just before it.
             last.after.truncate(last.after.len().saturating_sub(1));
         }
         RestripeCursor { way: told, pass: pass.into() }
@@ -184,7 +185,8 @@ fn gone(error: &ClientError) -> bool {
     matches!(error.refusal(), Some(Refusal::NotFound | Refusal::NotDirectory))
 }
 
-/// Reads the next page of the deepest directory, rewrites its files, and enters its first directory.
+/// Reads the next page of the deepest directory on the path, rewrites the page's files, and enters its first
+/// subdirectory.
 async fn page(
     context: &JanitorContext,
     claims: &RecentClaims,
@@ -236,7 +238,8 @@ async fn page(
     Ok(())
 }
 
-/// Returns the job's counter for the files that are spared for a need.
+/// Returns the job's counter for the files that were not rewritten because of this `need`, such as a hard
+/// link or a lock.
 fn spared(progress: &mut pb::JobProgress, need: Need, level: u32) -> &mut u64 {
     match need {
         // Replicas running 0.3.0 would drop the other counters.

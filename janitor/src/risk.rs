@@ -21,8 +21,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Counting begins once the same disks have been missing for this long, because the disks of a host leave and
 /// return one after another.
 const SETTLE: Duration = Duration::from_secs(5);
-/// While there are such files, they are counted again after this time, or after as long as the last count
-/// took, if they may have changed.
+/// While files are at risk, they are counted again after this time, or after as long as the last count took,
+/// if the numbers may have changed.
 const AGAIN: Duration = Duration::from_secs(10);
 /// Number of shards that are counted concurrently. While repair saturates the links, each reply is slow.
 const SHARDS_IN_FLIGHT: usize = 8;

@@ -22,12 +22,12 @@ use crate::repair::scan::{FILES_IN_FLIGHT, expected};
 /// Maximum number of blocks and bytes in one request, so that a host replies in time.
 pub(crate) const BATCH_BLOCKS: usize = 64;
 pub(crate) const BATCH_BYTES: u64 = 64 << 20;
-/// The shortest and the longest pause between rounds. The longest is multiplied by the number of janitors
-/// that list each shard.
+/// The shortest and the longest pause between scrub rounds. The longest is multiplied by the number of
+/// janitors that list each shard.
 const ROUND_MIN: Duration = Duration::from_secs(1);
 const ROUND_MAX: Duration = Duration::from_secs(3600);
-/// The longest pause before the first round of a share, since a cluster that starts or changes has other
-/// things to do.
+/// The longest pause before the first scrub round after a janitor gets a new share of files, since a cluster
+/// that starts or changes has other things to do.
 const FIRST_MAX: Duration = Duration::from_secs(60);
 
 /// A file that is being checked.
@@ -67,8 +67,8 @@ pub(crate) async fn run(context: &JanitorContext) {
                 tracing::debug!(%shard, %error, "shard not scrubbed yet");
                 has_failed = true;
             }
-            // The round goes on with a new share, so that it reaches the last shards however often shares
-            // change.
+            // The scrub round continues even if this janitor's share of files changes, so that it reaches the
+            // last shards however often that happens.
             is_same_share &= context.share() == share;
             tell(context, &round, u64::from(shard.0) + 1, last);
         }
@@ -104,7 +104,8 @@ fn pace(context: &JanitorContext, period: Duration) {
     context.scrub.set_rate(if most == 0 { needed } else { needed.min(most) });
 }
 
-/// Reports the progress of the round, with shards as spans and the checked bytes.
+/// Reports the progress of the scrub round: the checked bytes, and the number of shards in the task's span
+/// counters.
 fn tell(context: &JanitorContext, round: &Round, shards: u64, last: Option<Time>) {
     let now = context.now();
     context.board.update(Scrub, 0, now, |task| {
@@ -152,7 +153,7 @@ async fn shard_round(
     Ok(())
 }
 
-/// Checks files, several at a time.
+/// Scrubs these files of a shard, several at a time.
 async fn look(
     context: &JanitorContext,
     shard: ShardId,

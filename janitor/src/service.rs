@@ -1,5 +1,5 @@
 //! The janitor's lifecycle. A janitor joins the cluster, registers, and does its share of the work. While the
-//! registry has chosen it, it also does the work that is not shared.
+//! registry has chosen it as the lead janitor, it also does the work that is not shared.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -155,8 +155,8 @@ impl Service {
     }
 }
 
-/// Withdraws the gauges that only the chosen janitor keeps current, whenever another janitor is chosen. Never
-/// returns.
+/// Withdraws the gauges that only the chosen (lead) janitor keeps current, whenever another janitor is
+/// chosen. Never returns.
 async fn withdraw_gauges(context: &JanitorContext) {
     let mut maps = context.map.clone();
     loop {

@@ -16,7 +16,8 @@ use crate::context::JanitorContext;
 
 /// Interval for checking the clock.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
-/// A day or week has just begun if it began at most this long before a round. This covers a few clock checks.
+/// A day or week counts as just begun if it began at most this long before a round of taking snapshots. This
+/// covers a few polls of the clock.
 const JUST_BEGUN: Duration = Duration::from_secs(30);
 /// Maximum number of directories with old policies that are named in the report. The registry accepts twice
 /// as many.
@@ -25,7 +26,8 @@ const NAMED_MAX: usize = 32;
 /// The findings of a round that are shown to users.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct RoundReport {
-    /// Directories whose policy 0.1.0 has stored, at most [`NAMED_MAX`], and the number of all of them.
+    /// Up to [`NAMED_MAX`] directories whose policy was stored by version 0.1.0, and the total number of such
+    /// directories.
     old: Vec<u64>,
     old_total: u64,
     /// Snapshots that policies ask for and that could not be made.
@@ -67,8 +69,9 @@ pub(crate) async fn run(context: &JanitorContext) {
     }
 }
 
-/// Returns the collection jobs, and whether each is done. `policy set` creates such a job, which may have to
-/// wait. It creates none if there are too many, so the end of a job may also mean that a policy was set.
+/// Returns the collection jobs, and whether each is done. A change in this list may mean that a policy was
+/// set: `policy set` creates such a job, which may have to wait. If there are too many jobs it creates none,
+/// so even the completion of a job may mean that.
 fn jobs(map: &pb::ClusterMapReply) -> Vec<(u64, bool)> {
     let jobs = map.jobs.iter().filter(|job| job.kind() == Collect);
     jobs.map(|job| (job.id, job.progress.as_ref().is_some_and(|progress| progress.done))).collect()

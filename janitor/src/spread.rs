@@ -1,9 +1,10 @@
-//! Moves blocks of under-spread spans to other failure domains, and gives fitted spans better layouts (JA-8,
-//! JA-9, JA-17).
+//! Moves blocks of under-spread spans to other failure domains, and improves automatically chosen (fitted)
+//! layouts (JA-8, JA-9, JA-17).
 //!
-//! The shards count spans by shape, and the map has the sum. A pass lists the files of one shape that the
-//! disks can improve, and moves their blocks page by page. Below level 3 the shards count nothing, so one
-//! janitor reads all files in rounds instead. Nothing is stored.
+//! The shards count spans by shape (layout and distribution of blocks), and the cluster map has the sum. A
+//! pass lists the files of one shape that the disks can improve, and moves their blocks page by page. Below
+//! feature level 3 the shards count nothing, so one janitor reads all files in rounds instead. Nothing is
+//! stored.
 
 use std::time::{Duration, Instant};
 
@@ -23,7 +24,8 @@ use crate::refit;
 use crate::repair::scan::{FILES_IN_FLIGHT, ShardFailures, written_spans};
 use crate::repair::span::{self, BadBlockSet, SpanRepairResult};
 
-/// How often to check whether a pass or a round is due.
+/// How often to check whether spreading is due, either for one span shape (a pass) or for all files (a
+/// round).
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a page is this many times as long as it took to read, so that spreading keeps the shards
 /// busy for only a quarter of the time.
@@ -44,7 +46,7 @@ pub(crate) async fn run(context: &JanitorContext) {
     }
 }
 
-/// Runs passes until this janitor's share changes.
+/// Spreads spans, one shape per pass, until this janitor's share of files changes.
 async fn passes(context: &JanitorContext, share: Share) {
     let mut passes = Passes::new(context.settings.spread_interval);
     let started = Instant::now();
@@ -83,7 +85,7 @@ fn counts(context: &JanitorContext) -> pb::SpanCounts {
     context.map.get().spans.as_ref().and_then(|spans| spans.counts.clone()).unwrap_or_default()
 }
 
-/// Runs rounds over all files until the shards count their spans.
+/// Spreads spans in rounds that read all files, until the shards begin to count their spans by shape.
 async fn rounds(context: &JanitorContext) {
     let mut rounds = Rounds::new(context.settings.spread_interval);
     let started = Instant::now();
@@ -103,7 +105,8 @@ async fn rounds(context: &JanitorContext) {
         look(&mut rounds);
         if rounds.begin(started.elapsed()) | rounds.resume(context.is_repairing()) {
             let mut walk = SpreadWalk::new(context, Share::ALL, None).await;
-            // A host may go offline and come back within one round.
+            // Observe the disks after each page, because a host may go offline and come back within one
+            // round.
             while context.works() && is_needed() && walk.page().await {
                 look(&mut rounds);
             }
@@ -145,7 +148,8 @@ fn tell(context: &JanitorContext, tally: Tally, span_bytes: u64, trouble: Option
     });
 }
 
-/// Blocks that readers and scrub have reported. If they are bad, they are repaired first.
+/// Returns the blocks that readers and scrub have reported as bad. If they really are bad, they are repaired
+/// before their spans are spread.
 async fn reported(context: &JanitorContext) -> BadBlockSet {
     let reports = context.reports().await;
     reports.iter().map(|report| (BlockServiceId(report.block_service), BlockId(report.block))).collect()
@@ -165,7 +169,8 @@ struct SpanToSpread {
 }
 
 impl SpanToSpread {
-    /// Refits and spreads the span. Also returns the resulting span.
+    /// Re-encodes the span in a better layout if needed, and spreads its blocks. Also returns the resulting
+    /// span.
     async fn run(
         self,
         context: &JanitorContext,
@@ -183,7 +188,7 @@ impl SpanToSpread {
 struct SpreadWalk<'a> {
     context: &'a JanitorContext,
     share: Share,
-    /// The shape whose files are walked, or `None` for all files.
+    /// The span shape whose files are walked, or `None` for all files.
     shape: Option<&'a pb::Shape>,
     bad: BadBlockSet,
     claims: RecentClaims,
@@ -196,10 +201,10 @@ struct SpreadWalk<'a> {
     moved_bytes: u64,
     /// Failures that caused shards to be skipped or spans not to move.
     trouble: ShardFailures,
-    /// Whether some failed work must be retried soon. Crowded spans are not worth another walk over all
-    /// files.
+    /// Whether some failed work must be retried soon. Spans that are under-spread but not urgent are not
+    /// worth another walk over all files.
     has_failed: bool,
-    /// Whether crowded spans were skipped because repairs take priority.
+    /// Whether under-spread spans that are not urgent were skipped, because repairs take priority.
     gave_way: bool,
 }
 
@@ -246,7 +251,8 @@ impl<'a> SpreadWalk<'a> {
         true
     }
 
-    /// Returns the last file of the page, if others follow.
+    /// Spreads the spans of a shard's next page of files. Returns the last file of the page, if more files
+    /// follow.
     async fn page_of(&mut self, shard: ShardId) -> Result<Option<InodeId>, ClientError> {
         let context = self.context;
         let began = Instant::now();

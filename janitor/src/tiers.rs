@@ -1,10 +1,10 @@
 //! Copies spans to buckets and drops them from the disks, as the policies `cloud` and `local` say.
 //!
-//! A round walks the trees that have such policies (see `aging`), with their deleted files and the nameless
-//! files that they borrow from.
+//! A round walks the trees that have such policies (see `aging`), including their deleted files and the
+//! nameless files whose data they share.
 //!
-//! A few janitors list the same directories, and each examines and moves the files of its share (JA-15). So
-//! they divide one large directory, too.
+//! A few janitors list the same directories, and each examines and moves the files assigned to it (JA-15).
+//! Even one large directory is therefore divided among them.
 
 mod directory;
 
@@ -31,8 +31,8 @@ use crate::repair::scan::present;
 /// in flight.
 const FILES_IN_FLIGHT: usize = 32;
 const SPANS_IN_FLIGHT: usize = 4;
-/// A file with pieces is examined again after this many intervals, because its lenders may lose their names.
-/// The same applies to a file that a need keeps on the disks.
+/// A file with shared ranges is examined again after this many intervals, because its source files may lose
+/// their names. The same applies to a file that must stay on the disks because something else needs it there.
 const PIECES_INTERVALS: u32 = 10;
 
 /// The state of a tree after the last round.
@@ -70,10 +70,10 @@ struct TieringRound<'a> {
 struct TieringCounts {
     copied: u64,
     dropped: u64,
-    /// Number of spans that were due but did not move. `why` is the reason for the last one.
+    /// Number of spans that were due for tiering but were not moved. `why` is the reason for the last one.
     waiting: u64,
     why: String,
-    /// Number of files that stay on the disks, by the need that keeps them there.
+    /// Number of files that stay on the disks, by the kind of reference (need) that requires them there.
     spared: BTreeMap<Need, u64>,
 }
 
@@ -81,8 +81,8 @@ pub(crate) async fn run(context: &JanitorContext) {
     let mut walked = BTreeMap::new();
     let mut pace = RoundPacer::default();
     let mut pause = context.settings.tier_interval;
-    // Number of rounds until the spared files are examined again. The report about them stays visible until
-    // then.
+    // Number of rounds until the files that had to stay on the disks are examined again. The report about
+    // them stays visible until then.
     let mut shown_for = 0u32;
     loop {
         tokio::time::sleep(pause.max(Duration::from_millis(100))).await;
@@ -191,8 +191,8 @@ impl TieringRound<'_> {
         Ok(Some(TieredTree { walked: walk.end(), grounds }))
     }
 
-    /// Returns whether a directory still has these `tiers`. A deleted directory has no policies, and counts
-    /// as being where it was.
+    /// Returns whether a directory still has these tiering policies. A deleted directory has no policies, and
+    /// counts as unchanged.
     async fn has_tiers(&self, directory: InodeId, tiers: pb::Tiers) -> Result<bool, ClientError> {
         match self.context.client.directory_inode(directory).await {
             Err(error) if is_gone(&error) => Ok(true),
@@ -204,8 +204,8 @@ impl TieringRound<'_> {
         self.context.maintenance_share().among_few() == self.share && has_bucket(&self.context.map.get())
     }
 
-    /// Tiers one file and its nameless lenders. A hard link has no spans, so for a link this returns the
-    /// directory with the versions of its file.
+    /// Tiers one file and the nameless files whose data it shares. A hard link has no spans, so for a link
+    /// this returns the hidden directory with the versions of its file.
     async fn file(
         &self,
         directory: InodeId,
@@ -217,7 +217,7 @@ impl TieringRound<'_> {
         let mut waiting = vec![file];
         let mut seen = BTreeSet::new();
         while let Some(next) = waiting.pop() {
-            // A lender with a name follows the policies of its own directory.
+            // A source file of shared data that has a name follows the policies of its own directory.
             let Some(found) =
                 upkeep.attributes_of(next).await?.filter(|found| next == file || found.nameless)
             else {
@@ -258,7 +258,8 @@ impl TieringRound<'_> {
         Ok(None)
     }
 
-    /// Whether a need keeps a version on the disks, although `tiers` would drop it now (JA-14).
+    /// Whether something else that needs a file version requires it to stay on the disks, although `tiers`
+    /// would drop it now (JA-14).
     async fn is_spared(
         &self,
         file: InodeId,
@@ -279,7 +280,7 @@ impl TieringRound<'_> {
         Ok(true)
     }
 
-    /// Takes the steps that are due. Returns the time until the next one.
+    /// Performs the tiering steps that are due for a span. Returns the time until its next step.
     async fn span(
         &self,
         file: InodeId,

@@ -84,7 +84,8 @@ async fn round(context: &JanitorContext, share: Share) -> TotalsRoundOutcome {
 }
 
 impl TotalsRound<'_> {
-    /// Propagates what the pages list. If a page takes longer than `patience`, returns the remaining pages.
+    /// Propagates the changed totals that the pages list. If fetching a page takes longer than `patience`,
+    /// returns the remaining pages.
     async fn list(&self, mut pages: Unpropagated, patience: Duration) -> Option<Unpropagated> {
         while self.context.maintenance_share() == self.share {
             let Ok(page) = timeout(patience, pages.next()).await else { return Some(pages) };

@@ -14,9 +14,9 @@ use crate::repair::scan::present;
 
 /// Number of blocks that are erased between two checks that sweeping is still allowed.
 const BATCH: usize = 1000;
-/// Number of searches before a block counts as unknown. A search misses a block that moves to another file in
-/// the meantime. That happens to a block at most twice: its span can join the file of its writer, and that
-/// file can replace the contents of another.
+/// Number of searches before a block counts as unreferenced. A search misses a block that moves to another
+/// file in the meantime. That happens to a block at most twice: its span can be attached to its writer's
+/// file, and that file can replace the contents of another.
 const SEARCHES: usize = 3;
 /// How long one attempt waits for the writers of a shard, and the pause between its checks.
 const WRITERS_MAX: Duration = Duration::from_secs(30);
@@ -56,9 +56,9 @@ pub(crate) async fn sweep(
     erase(context, disk, &unknown).await
 }
 
-/// Waits for the current writers to finish. The blocks of a repair, and blocks in reserved places, belong to
-/// no span until their writer has finished, so no search finds them. Later writers have none of the blocks
-/// that were listed before.
+/// Waits for the current writers to finish. Blocks that a repair writes, and blocks that a writer has
+/// reserved in advance, belong to no span until their writer has finished, so no search finds them. Writers
+/// that start later own none of the blocks that were listed before.
 async fn until_all_are_in_spans(
     context: &JanitorContext,
     disk: BlockServiceId,

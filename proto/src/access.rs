@@ -63,7 +63,7 @@ pub(crate) mod purpose {
     pub const MAINTAIN: &str = "the cluster's own work";
 }
 
-/// The end of the error message for a caller whose grants cover only other areas.
+/// The end of the error message for a caller whose grants cover only other access areas.
 pub const IN_AREA: &str = "has no such grant here";
 
 /// The permissions that an operation requires.
@@ -103,7 +103,7 @@ pub enum Caller {
         name: Arc<str>,
         /// The caller's cluster-wide role.
         role: Role,
-        /// The user's number from the pass, or 0 if the caller has no pass.
+        /// The user's number from the access token (pass), or 0 if the caller has no token.
         number: u64,
         grants: Arc<[pb::Grant]>,
         /// `id`, `ways` and `is_lowered` have the same meaning as in [`Pass`](crate::pass::Pass).
@@ -113,7 +113,7 @@ pub enum Caller {
     },
 }
 
-/// Returns the highest role that `grants` give on an inode that lists `areas`.
+/// Returns the highest role that `grants` give on an inode that belongs to these access `areas`.
 pub fn granted(grants: &[pb::Grant], areas: &[u64]) -> Role {
     let covering = grants.iter().filter(|grant| grant.area == 0 || areas.contains(&grant.area));
     covering.map(role_of).max().unwrap_or(Role::Stranger)
@@ -124,7 +124,7 @@ fn role_of(grant: &pb::Grant) -> Role {
 }
 
 impl Caller {
-    /// Creates a caller that has a cluster-wide role but no user pass.
+    /// Creates a caller that has a cluster-wide role but no user's access token (pass).
     pub fn known(name: &str, role: Role) -> Caller {
         Pass { name: name.to_owned(), role, ..Pass::default() }.caller()
     }
@@ -138,7 +138,7 @@ impl Caller {
     }
 
     /// Returns an id that identifies the user regardless of its rights, until the user gets a new login.
-    /// Below level 4 this is the user's number. Returns 0 for callers that are not users.
+    /// Below feature level 4 this is the user's number. Returns 0 for callers that are not users.
     pub fn id(&self) -> u64 {
         match self {
             Caller::Anybody => 0,
@@ -147,7 +147,7 @@ impl Caller {
         }
     }
 
-    /// Returns the current and former directories that lead to the caller's areas, in ascending order.
+    /// Returns the current and former ancestor directories of the caller's access areas, in ascending order.
     pub fn ways(&self) -> &[u64] {
         match self {
             Caller::Anybody => &[],
@@ -159,14 +159,14 @@ impl Caller {
         self.ways().binary_search(&directory.0).is_ok()
     }
 
-    /// Returns whether the caller's pass has fewer rights than the user's login would get.
+    /// Returns whether the caller's access token (pass) has fewer rights than the user's login would get.
     pub fn is_lowered(&self) -> bool {
         matches!(self, Caller::Known { is_lowered: true, .. })
     }
 
     /// Returns whether the caller is known to have all the rights of its user. Only such a caller may hand
-    /// out rights that outlast its pass. A pass without an id does not record whether its rights were
-    /// reduced.
+    /// out rights that outlast its access token (pass). A token without an id does not record whether its
+    /// rights were reduced.
     pub fn is_whole_user(&self) -> bool {
         matches!(self, Caller::Known { id: 1.., is_lowered: false, .. })
     }
@@ -183,13 +183,13 @@ impl Caller {
         }
     }
 
-    /// Returns whether a grant gives the caller at least `role` in some area.
+    /// Returns whether a grant gives the caller at least `role` in some access area.
     pub fn has_grant(&self, role: Role) -> bool {
         self.grants().iter().any(|grant| role_of(grant) >= role)
     }
 
-    /// Returns the caller's role on an inode that lists `areas`. With an empty list, returns the role that
-    /// the caller has everywhere.
+    /// Returns the caller's role on an inode that belongs to these access `areas`. For an empty list, returns
+    /// the role that the caller has everywhere.
     pub fn role_in(&self, areas: &[u64]) -> Role {
         match self {
             Caller::Anybody => Role::Admin,
@@ -221,7 +221,7 @@ impl Caller {
         }
     }
 
-    /// Returns whether the caller's pass shows that it has the cluster secret.
+    /// Returns whether the caller's access token (pass) shows that it has the cluster secret.
     pub fn is_daemon(&self) -> bool {
         matches!(self, Caller::Known { role: Role::Daemon, .. })
     }

@@ -13,37 +13,37 @@ const HOUR: Duration = Duration::from_secs(3600);
 /// Number of disks that store each backup, so that a backup survives the loss of two disks, as files do by
 /// default.
 pub const DISK_PLACES: usize = 3;
-/// How long a disk's backup may lack changes before it counts as late. A janitor or backup place that has
+/// How long a disk's backup may lack changes before it counts as late. A janitor or backup target that has
 /// just started gets the same amount of time.
 pub const LATE_AFTER: Duration = Duration::from_secs(300);
 /// How long garbage waits for the backups on disks before it is erased anyway (BK-2).
 pub const OVERDUE_AFTER: Duration = HOUR;
-/// Maximum time for which a restore drill can hold a backup. Shorter than `OVERDUE_AFTER`, so the hold ends
-/// before garbage stops waiting.
+/// Maximum time for which a restore drill can protect a backup from removal. Shorter than `OVERDUE_AFTER`, so
+/// the protection ends before garbage is erased regardless of backups.
 pub const HOLD_MAX: Duration = Duration::from_secs(50 * 60);
 /// How long a bucket keeps a cut (a backup instant) by default. An admin can choose a time from `KEEP_MIN` to
 /// `KEEP_MAX`.
 pub const KEEP_DEFAULT: Duration = HOUR.saturating_mul(7 * 24);
 pub const KEEP_MIN: Duration = HOUR;
-/// Maximum time for which a bucket keeps a cut. Limited because a writer keeps all manifests of its place in
-/// memory, one for each day.
+/// Maximum time for which a bucket keeps a restore point (cut). Limited because a backup writer keeps all
+/// manifests of its target in memory, one for each day.
 pub const KEEP_MAX: Duration = HOUR.saturating_mul(366 * 24);
 
-/// Returns whether the janitor may choose `disk` as one of the [`DISK_PLACES`].
+/// Returns whether the janitor may choose `disk` as one of the [`DISK_PLACES`] disks that store backups.
 pub fn takes_backups(disk: &pb::BlockServiceInfo) -> bool {
     flags::writable(disk.flags) && !flags::is_bucket(disk.flags) && !disk.read_only
 }
 
-/// Returns the chosen janitor's last backup report. Returns `None` if no janitor has reported, or if the
-/// cluster's level does not support backups.
+/// Returns the last backup report of the chosen (lead) janitor. Returns `None` if no janitor has reported, or
+/// if the cluster's feature level does not support backups.
 pub fn report(map: &pb::ClusterMapReply) -> Option<&pb::BackupReport> {
     map.backup_settings.as_ref()?;
     map.janitor.as_ref()?.backups.as_ref()
 }
 
-/// Returns the horizon for garbage that may be erased regardless of the state of the backups: garbage on
-/// disks that is older than [`OVERDUE_AFTER`]. Without this, a cluster whose backups fail could never free
-/// space.
+/// Returns the cutoff (horizon) for garbage that may be erased regardless of the state of the backups:
+/// garbage on disks that is older than [`OVERDUE_AFTER`]. Without this, a cluster whose backups fail could
+/// never free space.
 pub fn unconditional_horizon(now: Time) -> pb::GarbageHorizon {
     pb::GarbageHorizon { disks: now.0.saturating_sub(OVERDUE_AFTER.as_nanos() as u64), buckets: 0 }
 }
@@ -54,8 +54,8 @@ pub fn are_overdue(map: &pb::ClusterMapReply) -> bool {
     let (Some(settings), Some(report)) = (&map.backup_settings, report(map)) else { return false };
     let stalled = Duration::from_nanos(report.stalled_ns);
     let newest = report.newest_on_disks(settings);
-    // The registry measures the stall only since the janitor's start or its own start. The backup places' own
-    // timestamps reach back further.
+    // The registry measures how long backups have stalled only since the janitor's start or its own start.
+    // The timestamps of the backup targets reach back further.
     let is_old = !newest.is_unset() && Time(report.now).since(newest) >= OVERDUE_AFTER;
     stalled >= OVERDUE_AFTER || stalled >= LATE_AFTER && is_old
 }
@@ -87,14 +87,15 @@ pub fn is_read_only(map: &pb::ClusterMapReply) -> bool {
 pub const READ_ONLY: &str = "permission denied: this cluster is a read-only restore";
 
 impl pb::BackupSettings {
-    /// Returns the cut up to which the registry has already accounted for backups from other lineages.
+    /// Returns the backup instant (cut) up to which the registry has already accounted for backups from other
+    /// lineages of this cluster.
     pub fn known_until(&self) -> Time {
         let restored = self.unreviewed.map_or(0, |restore| restore.cut);
         Time(self.superseded_until.max(restored).max(self.newer.map_or(0, |newer| newer.cut)))
     }
 
-    /// Returns the newer backup, unless a restore deliberately skipped it. Discarding that backup requires a
-    /// separate confirmation.
+    /// Returns the backup that is newer than the cluster's metadata, unless a restore deliberately skipped
+    /// it. Discarding that backup requires a separate confirmation.
     pub fn unexpected_newer(&self) -> Option<pb::NewerBackup> {
         self.newer.filter(|_| self.unreviewed.is_none_or(|restore| restore.has_missed_newer))
     }
@@ -115,8 +116,8 @@ impl pb::BackupReport {
 }
 
 impl pb::BackupPlace {
-    /// Returns the instant up to which this place is known to have all changes. The time is unset if the
-    /// place has no backup.
+    /// Returns the instant up to which this backup target is known to have all changes. The time is unset if
+    /// the target has no backup.
     pub fn has_all_until(&self) -> Time {
         Time(self.current_at.max(self.cut))
     }

@@ -13,7 +13,8 @@ use crate::{InodeId, ShardId, pb};
 /// Subdirectories do not inherit the attribute, and copies do not get it. The root behaves this way without
 /// the attribute.
 pub const SPREAD: &[u8] = b"eggs.spread";
-/// The weight that a shard may always reach, however light the other shards are.
+/// A shard may always accept new trees up to this weight (a weighted count of its inodes), however light the
+/// other shards are.
 const WEIGHT_ALLOWANCE: u64 = 49_152;
 /// Number of files and symlinks that weigh as much as one directory.
 const FILES_PER_WEIGHT_UNIT: u64 = 16;

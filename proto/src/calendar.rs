@@ -7,12 +7,12 @@
 use crate::limits::CLOCK_AHEAD_MAX;
 use crate::{Date, Time, pb};
 
-/// Maximum number of corrections kept. Older corrections are dropped, and the instants after them are then
-/// shown uncorrected.
+/// Maximum number of clock corrections that are stored. Older corrections are dropped, and the instants after
+/// them are then shown uncorrected.
 const CORRECTIONS_MAX: usize = 16;
 
 impl pb::Calendar {
-    /// Records that `date` was the correct date at `instant`.
+    /// Records that `date` was the correct date when the cluster's clock showed `instant`.
     pub fn confirm(&mut self, instant: Time, date: Date) {
         let confirmed = pb::DatedInstant { instant: instant.0, date: date.0 };
         self.confirmed = Some(confirmed);
@@ -24,7 +24,8 @@ impl pb::Calendar {
         }
     }
 
-    /// Returns the date against which locks expire. This date is never ahead, even if the clocks are.
+    /// Returns the date against which the expiry of locks is checked. This date is never ahead of the true
+    /// date, even if the clocks are.
     pub fn lock_date(&self, date: Date) -> Date {
         Date(date.0.saturating_sub(self.unconfirmed_ns))
     }

@@ -1,19 +1,19 @@
-//! Quota rules shared by the registry and the servers that spend its credit: how long credit lasts, and how
-//! far a tree may grow (ADR 0076).
+//! Quota rules shared by the registry and the servers that spend the quota credit that it issues: how long
+//! credit lasts, and how far a tree may grow (ADR 0076).
 
 use std::time::Duration;
 
 use crate::pb::{self, Amount, Quota};
 use crate::{InodeId, ServiceError, text};
 
-/// How long credit is valid. Credit is never returned and simply expires, so this is also roughly the longest
-/// pause near a quota's limit.
+/// How long quota credit is valid. Credit is never returned and simply expires, so this is also roughly the
+/// longest that a writer waits near a quota's limit.
 pub const CREDIT_LIFETIME: Duration = Duration::from_secs(1);
-/// How long a reserve is valid. A reserve outlasts the longest lease that may use it, and is extended with
-/// each renewal.
+/// How long a quota reserve is valid. A reserve outlasts the longest lease that may use it, and is extended
+/// whenever that lease is renewed.
 pub const RESERVE_LIFETIME: Duration = Duration::from_secs(8);
-/// The quota space reserved for one holder. Covers a full queue, plus the batch that follows before the
-/// holder learns that it must stop.
+/// The quota space reserved for the holder of a write delegation. Covers a full queue of changes, plus the
+/// batch that follows before the holder learns that it must stop.
 pub const RESERVE: Amount = Amount { bytes: 80 << 20, entries: 10_000 };
 /// The text with which the reason of every quota error begins.
 pub const OVER_QUOTA: &str = "disk quota exceeded";
@@ -26,7 +26,7 @@ const SLACK: Amount = Amount { bytes: 64 << 10, entries: 16 };
 impl Amount {
     pub const ZERO: Amount = Amount { bytes: 0, entries: 0 };
 
-    /// Returns the amount that a name adds if it refers to an inode of this size.
+    /// Returns the quota usage that a name adds if it refers to an inode of this size.
     pub fn of(inode: InodeId, size: u64) -> Amount {
         Amount { bytes: pb::Totals::of(inode, size).bytes, entries: 1 }
     }
@@ -60,7 +60,7 @@ impl Amount {
 }
 
 impl Quota {
-    /// Returns whether the quota limits bytes or files. Other quotas need no credit.
+    /// Returns whether the quota limits bytes or files. Other quotas need no quota credit from the registry.
     pub fn limits_growth(&self) -> bool {
         self.bytes.is_some() || self.files.is_some()
     }

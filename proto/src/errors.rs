@@ -105,10 +105,9 @@ service_error! {
         NoAttribute = 30, Never, "no such attribute";
         /// The root directory cannot be moved or removed.
         IsRoot = 31, Never, "the root directory cannot be moved or removed";
-        /// The eden file (a file that is still being written) does not exist, or the cookie is not its
-        /// writer's cookie.
+        /// The unfinished (eden) file does not exist, or the cookie is not its writer's cookie.
         NotWriter = 40, Never, "no such file in writing, or not its writer";
-        /// The deadline of the eden file has passed.
+        /// The deadline for completing the unfinished (eden) file has passed.
         Expired = 41, Never, "the time to finish the file has passed";
         /// A span or its certification arrived out of order.
         BadSpan = 42, Never, "span not acceptable";
@@ -118,11 +117,12 @@ service_error! {
         NoBlockServices = 44, Later, "not enough disks take blocks";
         /// The disk that holds the metadata is almost full; names can still be removed.
         NoSpace = 45, Never, "no space left on device";
-        /// The dead entry does not own its inode, because the inode lives elsewhere or died later.
+        /// The deleted entry does not own its inode, because the inode now has another name or was deleted
+        /// later under another name.
         NotOwned = 60, Never, "it was moved away or undeleted since, not deleted";
         /// History before `Error.oldest` is no longer available for this path.
         Collected = 61, Never, "what was there earlier is not kept any more";
-        /// A piece refers to a file that has been purged or is not published yet.
+        /// A shared range (piece) refers to a source file that has been purged or is not published yet.
         NoLender = 70, Never, "the file to borrow from does not exist";
         /// The lease has expired or was released, or its key was replaced.
         LeaseEnded = 80, Never, "the lease has ended";
@@ -130,7 +130,8 @@ service_error! {
         Fenced = 81, Never, "the lock may have another holder by now";
         /// One of the limits in [`crate::lease`] was reached.
         TooMany = 82, Never, "limit reached";
-        /// The operation would give an inode a name in a directory whose areas differ from the inode's areas.
+        /// The operation would give an inode a name in a directory whose access areas differ from the
+        /// inode's.
         OtherArea = 90, Never, "the directories are in different areas";
         /// The version has an object lock or a legal hold.
         ObjectLocked = 100, Never, "operation not permitted";
@@ -166,7 +167,8 @@ service_error! {
         TooDeep = 33, Never, "too many levels of directories";
         /// The disk that holds the coordinator's log is almost full; names can still be removed.
         NoSpace = 34, Never, "no space left on device";
-        /// The dead entry does not own its inode, because the inode lives elsewhere or died later.
+        /// The deleted entry does not own its inode, because the inode now has another name or was deleted
+        /// later under another name.
         NotOwned = 60, Never, "it was moved away or undeleted since, not deleted";
         /// See [`ShardError::OtherArea`].
         OtherArea = 90, Never, "the directories are in different areas";
@@ -188,11 +190,12 @@ service_error! {
         NotFound = 20, Never, "no such block service";
         /// The block service id is already registered with a different key, so two disks have the same id.
         Conflict = 21, Never, "another disk is registered with this id";
-        /// The store, host or group is unknown.
+        /// The data directory (store), host or Raft group is unknown.
         UnknownMember = 23, Never, "not known to the registry";
         /// The change would leave fewer replicas than is safe.
         TooFewReplicas = 24, Never, "too few replicas would be left";
-        /// The store or disk was last seen at another address, so it has either moved or been copied.
+        /// The metadata daemon's data directory (store) or the disk was last seen at another address, so it
+        /// has either moved or been copied.
         MayStillRun = 25, Later, "it may still run there, ask again";
     }
 }

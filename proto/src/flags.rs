@@ -4,7 +4,7 @@
 pub const NO_READ: u32 = 1;
 /// The block service gets no new blocks.
 pub const NO_WRITE: u32 = 2;
-/// The block service is to be emptied and removed.
+/// The block service must be emptied and removed.
 pub const DECOMMISSIONED: u32 = 4;
 /// The block service has not sent a heartbeat recently. Derived by the registry, and never set by an admin.
 pub const STALE: u32 = 8;

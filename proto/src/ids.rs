@@ -63,7 +63,8 @@ pub struct InodeId(pub u64);
 const COUNTER_BITS: u32 = 49;
 const SHARD_AT: u32 = 53;
 const TYPE_AT: u32 = 61;
-/// The bits that mark links and anchors, in the position where special files have their type.
+/// The id bits that mark hard links and the hidden directories of hard-linked files (anchors), in the
+/// position where special files have their type.
 const FOR_LINKS: u64 = 15 << COUNTER_BITS;
 
 impl InodeId {
@@ -103,14 +104,15 @@ impl InodeId {
         special.filter(|_| self.kind() == Some(InodeType::File))
     }
 
-    /// Converts a file or symlink id to the id of a link, or a directory id to the id of an anchor.
+    /// Converts a file or symlink id to the id of a hard link, or a directory id to the id of a hard-linked
+    /// file's hidden directory (anchor).
     #[must_use]
     pub fn for_links(self) -> InodeId {
         InodeId(self.0 | FOR_LINKS)
     }
 
-    /// Returns whether the inode stands for one name of a file with hard links. Entries of the dead map point
-    /// to such inodes.
+    /// Returns whether the inode stands for one name of a file with hard links. The deleted directory entries
+    /// of hard links point to such inodes.
     pub fn is_link(self) -> bool {
         self == self.for_links() && !self.is_directory()
     }
@@ -200,7 +202,7 @@ macro_rules! u64_id {
 }
 
 u64_id!(
-    /// One disk. Chosen at random when the disk is formatted; never 0.
+    /// Identifies a disk. Chosen at random when the disk is formatted; never 0.
     BlockServiceId
 );
 u64_id!(
@@ -237,7 +239,7 @@ impl FromStr for StoreId {
     }
 }
 
-/// A replicated group: 0 to 255 the shards, then the coordinator and the registry.
+/// Identifies a Raft group: 0 to 255 are the shards, followed by the coordinator and the registry.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GroupId(pub u16);
 
@@ -292,7 +294,8 @@ impl FromStr for BlockServiceId {
     }
 }
 
-/// 16 random bytes chosen when a cluster is founded; every stored directory carries it.
+/// Identifies a cluster: 16 random bytes chosen when the cluster is founded, and stored in each of its data
+/// directories.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId(pub [u8; 16]);
 

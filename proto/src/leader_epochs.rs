@@ -1,5 +1,5 @@
-//! Distinguishes a cluster from an image of its machines (ADR 0085). Buckets store the latest leader epoch
-//! ([`pb::Reign`]), which an older image lacks.
+//! Distinguishes a cluster from one that runs from a disk image of its machines (ADR 0085). Buckets store the
+//! latest leader epoch ([`pb::Reign`]), which an older image lacks.
 
 use crate::pb;
 use crate::tiers::LEADER_EPOCHS_MAX;
@@ -14,8 +14,8 @@ pub fn parse(text: &str) -> Option<pb::Reign> {
     Some(pb::Reign { began_at: began_at.parse().ok()?, noted_at: noted_at.parse().ok()? })
 }
 
-/// Returns whether `noted` was stored by the cluster with the given leader epochs. A bucket that was offline
-/// for a long time may have an epoch that the cluster has forgotten.
+/// Returns whether the leader epoch `noted`, read from a bucket, was written by the cluster with the given
+/// leader epochs. A bucket that was offline for a long time may have an epoch that the cluster has forgotten.
 pub fn is_known(noted: pb::Reign, reigns: &[pb::Reign]) -> bool {
     let is_forgotten =
         reigns.len() >= LEADER_EPOCHS_MAX && reigns.iter().all(|reign| noted.noted_at < reign.began_at);

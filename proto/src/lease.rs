@@ -20,7 +20,7 @@ pub const HOLDER_BYTES_MAX: usize = 128;
 /// The longest time that a leader keeps an `AwaitChange` pending. Clients, and replicas that forward it, wait
 /// longer for a reply.
 pub const AWAIT_MAX: Duration = Duration::from_secs(10);
-/// A queued request for a lock is sent again this often, or it loses its place.
+/// A queued request for a lock must be sent again this often, or it loses its position in the queue.
 pub const ASK_AGAIN: Duration = Duration::from_secs(5);
 
 /// The lifetime of a reader's lease: the longest that a dead reader delays a writer.
@@ -92,7 +92,7 @@ impl pb::LockRange {
         self.first <= other.last && other.first <= self.last
     }
 
-    /// Whether two leases cannot hold these together.
+    /// Whether these two lock ranges cannot be held by different leases at the same time.
     pub fn conflicts(self, other: Self) -> bool {
         (self.exclusive || other.exclusive) && self.overlaps(other)
     }

@@ -1,5 +1,5 @@
-//! Levels: which commands the replicas of a store can apply, and what the whole cluster can rely on while
-//! hosts are upgraded one by one.
+//! Feature levels: which commands the replicas in a metadata daemon's data directory (a store) can apply, and
+//! what the whole cluster can rely on while hosts are upgraded one by one.
 //!
 //! The cluster switches to a new level in three steps (docs/internals/adr/0028-levels-and-the-past.md):
 //!
@@ -14,17 +14,17 @@ use crate::limits::{
 };
 use crate::pb::{ClusterMapReply, StoreKind};
 
-/// Each level that a cluster can switch to, lowest first, with the version of data directories that programs
-/// below it refuse.
+/// Each feature level that a cluster can switch to, lowest first, with the format version that it gives data
+/// directories. Programs below the level refuse that version.
 pub const FORMATS: [(u32, u32); 5] =
     [(LEVEL_PAST, 3), (LEVEL_PLACEHOLDERS, 4), (LEVEL_0_4_0, 5), (LEVEL_0_5_0, 6), (LEVEL_0_6_0, 7)];
 const _: () = assert!(matches!(FORMATS, [.., (LEVEL, FORMAT_VERSION)]), "a new level needs a row of its own");
 
-/// The kinds of stores that have replicas.
+/// The kinds of metadata daemons whose data directories (stores) contain replicas.
 const KINDS: [StoreKind; 3] = [StoreKind::StoreShard, StoreKind::StoreCrossdir, StoreKind::StoreShuckle];
 
-/// Returns the level that all stores of a kind can apply, but at least the level that the cluster has
-/// switched to. Returns 0 if no level is known.
+/// Returns the feature level that all metadata daemons (stores) of a kind can apply, but at least the level
+/// that the cluster has switched to. Returns 0 if no level is known.
 ///
 /// An offline store has level 0, since it may return with an older version. An offline store without
 /// replicas, such as one on a removed host, does not count: if it returns, it is only accepted with the
@@ -36,7 +36,7 @@ pub fn of_all(map: &ClusterMapReply, kind: StoreKind) -> u32 {
     lowest.unwrap_or(0).max(map.level)
 }
 
-/// Returns the level that all stores of all kinds can apply.
+/// Returns the feature level that all metadata daemons (stores) of all kinds can apply.
 pub fn of_cluster(map: &ClusterMapReply) -> u32 {
     KINDS.iter().map(|&kind| of_all(map, kind)).min().unwrap_or(0)
 }

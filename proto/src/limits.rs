@@ -4,42 +4,45 @@ use std::time::Duration;
 
 /// Version of the wire protocol; a peer with another major is refused.
 pub const PROTOCOL_VERSION: u32 = 3;
-/// The newest version of data directories that this build reads. A newer directory is refused and left
-/// untouched. Directories start at version 2, and get the version of a level once the cluster can switch to
-/// it ([`crate::level::FORMATS`]). Disks and snapshot files have their own versions.
+/// The newest format version of data directories that this build reads. A newer directory is refused and left
+/// untouched. Directories start at version 2, and get the version of a feature level once the cluster can
+/// switch to it ([`crate::level::FORMATS`]). Disks and snapshot files have their own versions.
 pub const FORMAT_VERSION: u32 = 7;
-/// The level that the replicas of a store can apply, as reported to the registry. Stores running 0.1.0 report
-/// nothing, which means 0.
+/// The feature level that this build's replicas can apply, as reported to the registry. Daemons running 0.1.0
+/// report nothing, which means 0.
 ///
 /// Replicas that apply a command differently would diverge, so a command is sent only once the cluster has
-/// switched to its level ([`crate::level`]). No release has level 6 yet, so further changes can join it.
+/// switched to its level ([`crate::level`]). No release has level 6 yet, so further changes can be added to
+/// it.
 pub const LEVEL: u32 = LEVEL_0_6_0;
-/// The level from which blocks of files that are being written can be replaced.
+/// The feature level from which blocks of files that are being written can be replaced.
 pub const LEVEL_MOVES_IN_WRITING: u32 = 1;
-/// The level from which names, attributes and directories keep their history, publication can be conditional,
-/// history is collected, and shards change two of their directories without the coordinator. A shard uses the
-/// level that an entry of its own log has set (`SetLevel`).
+/// The feature level from which names, attributes and directories keep their history, publication can be
+/// conditional, history is collected, and shards change two of their directories without the coordinator. A
+/// shard uses the level that an entry of its own log has set (`SetLevel`).
 pub const LEVEL_PAST: u32 = 2;
-/// The level from which an empty file can reserve a name for its writer without becoming part of history.
-/// 0.2.0 does not know this level.
+/// The feature level from which an empty file can reserve a name for its writer without becoming part of
+/// history. 0.2.0 does not know this level.
 pub const LEVEL_PLACEHOLDERS: u32 = 3;
-/// The level from which files have pieces and shared references (loans).
+/// The feature level from which files can share data, through shared ranges (pieces) and references to their
+/// source files (loans).
 pub const LEVEL_LOANS: u32 = LEVEL_PLACEHOLDERS;
-/// The level from which spans can be in buckets, and directories can be exported.
+/// The feature level from which spans can be in buckets, and directories can be exported.
 pub const LEVEL_TIERS: u32 = LEVEL_PLACEHOLDERS;
-/// The level from which the registry stores samples, events and the audit log.
+/// The feature level from which the registry stores metric samples, events and the audit log.
 pub const LEVEL_HISTORY: u32 = LEVEL_PLACEHOLDERS;
-/// The level from which directories have totals and quotas, and dead entries record who ended them.
+/// The feature level from which directories have totals and quotas, and deleted entries record who deleted
+/// them.
 pub const LEVEL_TOTALS: u32 = LEVEL_PLACEHOLDERS;
-/// The cursor of the `MarkArea` that clears a directory itself, after everything below it. No key sorts after
-/// this cursor.
+/// The cursor of the `MarkArea` request that clears a directory's own access area mark, after everything
+/// below it. No key sorts after this cursor.
 pub const MARK_ITSELF: &[u8] = &[0xff];
-/// The level from which there are grants, areas and access keys.
+/// The feature level from which there are grants, access areas and access keys.
 pub const LEVEL_AREAS: u32 = LEVEL_PLACEHOLDERS;
-/// The level from which servers keep what is still needed, and a directory's settings outlive its contents.
-/// 0.3.0 does not know this level.
+/// The feature level from which servers record what else depends on a version or a directory, and a
+/// directory's settings outlive its contents. 0.3.0 does not know this level.
 pub const LEVEL_0_4_0: u32 = 4;
-/// The level from which layouts adapt to the drives. 0.4.0 does not know this level.
+/// The feature level from which layouts adapt to the drives. 0.4.0 does not know this level.
 pub const LEVEL_0_5_0: u32 = 5;
 /// The name of [`LEVEL_0_4_0`] in releases 0.4.0 and 0.5.0.
 #[doc(hidden)]
@@ -47,18 +50,19 @@ pub const LEVEL_NEEDS: u32 = LEVEL_0_4_0;
 /// The name of [`LEVEL_0_5_0`] in release 0.5.0.
 #[doc(hidden)]
 pub const LEVEL_DRIVES: u32 = LEVEL_0_5_0;
-/// The level from which the registry stores the redundancy target and known damage. 0.5.0 does not know this
-/// level.
+/// The feature level from which the registry stores the redundancy target and known damage. 0.5.0 does not
+/// know this level.
 pub const LEVEL_0_6_0: u32 = 6;
-/// Minimum number of files, living or dead, for which a directory has an index of its names by time, from
-/// level 4 on. Smaller directories are cheap to list.
+/// Minimum number of files, existing or deleted, for which a directory has an index of its names by time,
+/// from feature level 4 on. Smaller directories are cheap to list.
 pub const INDEXED_ENTRIES_MIN: u64 = 2048;
-/// Maximum number of names that one listing can ask for. Each costs a seek in both maps.
+/// Maximum number of names that one listing can ask for. Each costs one seek among the current entries and
+/// one among the deleted ones.
 pub const LISTED_NAMES_MAX: usize = 256;
 
 pub const SHARDS: u16 = 256;
-/// Number of ids of each kind that are skipped when a group continues from its last copy. Their counters have
-/// at least 49 bits.
+/// Number of ids of each kind that are skipped when a Raft group is recovered from its last remaining
+/// replica. The id counters have at least 49 bits.
 pub const SKIPPED_NUMBERS: u64 = 1 << 40;
 /// Number of ids of each kind that are skipped for each restore since a backup (BK-4).
 pub const SKIPPED_BY_RESTORE: u64 = 1 << 42;
@@ -105,13 +109,13 @@ pub const BATCH_OPS_MAX: usize = 512;
 pub const SWAP_SPANS_MAX: usize = 1 << 14;
 /// Maximum number of spans in either file when contents are swapped below [`LEVEL_LOANS`].
 pub const SWAP_SPANS_BEFORE_LOANS: usize = 1024;
-/// Maximum number of pieces in one file. They take about 2 MB, which one command deletes and one page of fsck
-/// reads.
+/// Maximum number of shared ranges (pieces) in one file. That many take about 2 MB, which one command deletes
+/// and one page of fsck reads.
 pub const PIECES_MAX: usize = 1 << 16;
-/// Maximum number of pieces and shared references in one write request.
+/// Maximum number of shared ranges (pieces) and references to their source files in one write request.
 pub const WRITE_PIECES_MAX: usize = 1 << 14;
-/// Maximum number of files that one file borrows from, all of which its row lists. This also limits the
-/// shared references in one operation.
+/// Maximum number of source files whose data one file shares, all of which its row lists. This also limits
+/// the shared references in one operation.
 pub const LENDERS_MAX: usize = 1024;
 /// Maximum size of one encoded metadata request or reply.
 pub const MESSAGE_BYTES_MAX: usize = 8 << 20;
@@ -123,7 +127,7 @@ pub const STREAM_CALLS_MAX: usize = 64;
 pub const CELL_PART_BYTES_MAX: u32 = 128 << 10;
 /// Maximum number of requests in one call of `StepService`.
 pub const STEPS_MAX: usize = 64;
-/// Maximum size of one call of `StepService`. Most steps take about 150 bytes.
+/// Maximum size of one call of `StepService`. Most of the transaction steps in it take about 150 bytes.
 pub const STEPS_BYTES_MAX: usize = 64 << 10;
 /// Size of one data message of a block stream.
 pub const DATA_MESSAGE_BYTES: usize = 1 << 20;
@@ -139,7 +143,7 @@ pub const PAST_ATTRIBUTES_MAX: usize = 16;
 pub const FORMER_PARENTS_MAX: usize = 16;
 /// Maximum number of former retention policies of one directory that still apply alongside the new one.
 pub const FORMER_KEPT_MAX: usize = 8;
-/// Maximum number of old versions of a name that a policy can count. The collector keeps that many dead
+/// Maximum number of old versions of a name that a policy can count. The collector keeps that many deleted
 /// entries in memory.
 pub const VERSIONS_MAX: u32 = 10_000;
 /// Maximum number of distinct instants among a cluster's snapshots. Every request that removes history lists
@@ -149,9 +153,10 @@ pub const PINS_MAX: usize = 1024;
 pub const SNAPSHOTS_MAX: usize = 8192;
 /// Maximum total size of all snapshots' records, which one reply lists.
 pub const SNAPSHOTS_BYTES_MAX: usize = MESSAGE_BYTES_MAX / 4 * 3;
-/// How many numbers one `TakeNumbers` takes.
+/// How many unique numbers one `TakeNumbers` operation allocates.
 pub const NUMBERS_TAKEN: u64 = 1 << 24;
-/// Upper bound of all allocated numbers. The ids that clients compute for other files are above it.
+/// Upper bound of the unique numbers that `TakeNumbers` allocates. The ids that clients compute for other
+/// files are above it.
 pub const NUMBER_END: u64 = 1 << 52;
 pub const NOTE_BYTES_MAX: usize = 1024;
 pub const FAILURE_DOMAIN_BYTES_MAX: usize = 64;
@@ -159,25 +164,27 @@ pub const USER_NAME_BYTES_MAX: usize = 64;
 pub const USERS_MAX: usize = 10_000;
 /// Maximum number of grants of one user, or of one group.
 pub const GRANTS_MAX: usize = 32;
-/// Maximum number of areas in which a user has a role, including through its groups. Every request carries
-/// all of them in its pass.
+/// Maximum number of access areas in which a user has a role, including through its groups. Every request
+/// carries all of them in its access token (pass).
 pub const PASS_GRANTS_MAX: usize = 64;
-/// Maximum number of directories on the path to one area.
+/// Maximum number of directories on the path to one access area.
 pub const WAY_MAX: usize = 64;
-/// Maximum number of directories on all paths of one pass, which must fit into a header.
+/// Maximum number of ancestor directories of access areas in one access token (pass), which must fit into a
+/// header.
 pub const PASS_WAYS_MAX: usize = 512;
-/// The registry keeps the paths of areas and of the roots of access keys up to this length.
+/// The registry stores the paths of access areas, and of the root directories of access keys, up to this
+/// length.
 pub const GRANT_PATH_BYTES_MAX: usize = 1024;
 /// Maximum lifetime of a share link.
 pub const SHARE_LINK_LIFETIME_MAX: std::time::Duration = std::time::Duration::from_secs(366 * 24 * 3600);
-/// Maximum length that the registry keeps of the janitor's message about the files of an area that cannot be
-/// rewritten.
+/// Maximum stored length of the janitor's message about the files in an access area that cannot be rewritten.
 pub const UNCHECKED_TEXT_BYTES_MAX: usize = 256;
 /// Maximum number of unused invitations for new hosts.
 pub const INVITATIONS_MAX: usize = 100;
 /// How long an invitation can be used.
 pub const INVITATION_TTL: Duration = Duration::from_secs(3600);
-/// How often the registry expires the passes of the oldest epoch ([`crate::pass`]).
+/// The length of an epoch, which is how often the registry expires the oldest access tokens
+/// ([`crate::pass`]).
 pub const EPOCH: Duration = Duration::from_secs(900);
 /// Maximum number of block services in one cluster map.
 pub const BLOCK_SERVICES_MAX: usize = 65_536;
@@ -192,17 +199,17 @@ pub const CLASS_CLOUD: u8 = 255;
 /// One part in this many of each disk is kept free, as long as other disks have free space. The reserve takes
 /// the blocks of a lost disk, and is used for compaction.
 pub const DISK_RESERVE_SHARE: u64 = 20;
-/// Maximum size of a block in a reserved place.
+/// Maximum size of a block that was reserved before its contents were known.
 pub const RESERVED_BLOCK_BYTES_MAX: u32 = 1 << 20;
 /// Maximum number of entries of `NewBlocks.busy` that are considered.
 pub const BUSY_DISKS_MAX: usize = 256;
 /// Every change to a pending (unpublished) file moves its deadline this far into the future.
 pub const EDEN_DEADLINE: Duration = Duration::from_secs(3600);
-/// Dead entries are kept for at least this long, regardless of policies. A cluster can be created with a
-/// different grace period.
+/// Deleted entries are retained for at least this long, regardless of policies. A cluster can be created with
+/// a different grace period.
 pub const GRACE: Duration = Duration::from_secs(3600);
-/// A policy that keeps less takes effect after this delay, unless the user overrides it. A mistake can be
-/// corrected until then.
+/// A policy that retains less history takes effect after this delay, unless the user overrides it. A mistake
+/// can be corrected until then.
 pub const POLICY_DELAY: Duration = Duration::from_secs(24 * 3600);
 /// How long new clusters keep history, until a user sets another policy.
 pub const KEPT_AT_FIRST: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -222,8 +229,8 @@ pub const CLOCK_AHEAD_MAX: Duration = Duration::from_secs(60);
 pub const CLOCK_LEAD_MAX: Duration = Duration::from_secs(1);
 /// A transaction that takes longer than this is reported as slow.
 pub const SLOW_TRANSACTION: Duration = Duration::from_secs(2);
-/// Maximum number of slow transactions that are reported, oldest first. The step of each is limited to
-/// `TRANSACTION_STEP_BYTES_MAX`.
+/// Maximum number of slow transactions that are reported, oldest first. The text that describes each one's
+/// current step is limited to `TRANSACTION_STEP_BYTES_MAX`.
 pub const SLOW_TRANSACTIONS_MAX: usize = 32;
 pub const TRANSACTION_STEP_BYTES_MAX: usize = 512;
 /// The `least_redundancy` of a janitor's task that has nothing left to do, and so has no span to report on.
@@ -249,7 +256,7 @@ pub const UNFINISHED_MAX: usize = 8;
 const _: () = {
     assert!(SHARDS as u32 == 1 << 8);
     assert!((RESTORES_MAX as u64 + 1) * SKIPPED_BY_RESTORE < crate::InodeId::COUNTER_MAX);
-    // The weight of a shard is the remainder of its counters.
+    // A shard's weight is computed from its id counters modulo `SKIPPED_NUMBERS`.
     assert!((RESTORES_MAX as u64 + 1) * DIRECTORIES_SKIPPED_BY_RESTORE < SKIPPED_NUMBERS / 2);
     assert!(SKIPPED_BY_RESTORE.is_multiple_of(SKIPPED_NUMBERS));
     assert!(INLINE_BYTES_MAX < SPAN_BYTES_MAX);

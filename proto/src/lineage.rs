@@ -44,20 +44,20 @@ impl Lineage {
         self.missing().filter(|&next| next != top && next != InodeId::ROOT)
     }
 
-    /// Adds the missing directory, given its parent, which is null if it has none.
+    /// Adds the ancestor that `missing` returned, given its parent, which is null if it has none.
     pub fn add(&mut self, parent: InodeId) {
         self.directories.push(self.next);
         self.passed.insert(self.next);
         self.next = parent;
     }
 
-    /// Adds the missing directory, together with the policies that are set on it.
+    /// Adds the ancestor that `missing` returned, together with the policies that are set on it.
     pub fn add_with(&mut self, own: &Policies, parent: InodeId) {
         self.policies = policy::inherit(std::mem::take(&mut self.policies), own);
         self.add(parent);
     }
 
-    /// Adds the missing directory, together with its name for [`Lineage::path`].
+    /// Adds the ancestor that `missing` returned, together with its name for [`Lineage::path`].
     pub fn add_named(&mut self, name: &[u8], parent: InodeId) {
         self.names.push(name.to_vec());
         self.add(parent);

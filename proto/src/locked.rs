@@ -5,7 +5,7 @@ use crate::pb::{self, crossdir_request, shard_request, write_op};
 use crate::time::{Date, Time};
 use crate::{ServiceError, ShardError};
 
-/// Describes a purge that [`breaks_locks`] in refusal messages.
+/// The words with which refusal messages describe a purge that [`breaks_locks`].
 pub const BREAKING_LOCKS: &str = "purging locked files";
 
 /// Returns whether a purge also removes locked versions.
@@ -66,8 +66,8 @@ pub fn needs_secret(purpose: &str, lock: &str) -> String {
 }
 
 impl write_op::Op {
-    /// Returns whether the shard has to trust the sender's claim that a file no longer borrows from another
-    /// one.
+    /// Returns whether the shard has to trust the sender's claim that a file no longer shares another file's
+    /// data.
     pub fn ends_loans(&self) -> bool {
         matches!(self, Self::ReturnLoans(_) | Self::TrustLoans(_))
     }
@@ -83,8 +83,9 @@ impl shard_request::Op {
 }
 
 impl crossdir_request::Op {
-    /// Works like [`shard_request::Op::shows_secret`]. Including the secret saves a request to the registry
-    /// for each of the collector's removals.
+    /// Returns whether a client that has the cluster secret includes it in this request, like
+    /// [`shard_request::Op::shows_secret`]. Including the secret saves a request to the registry for each of
+    /// the collector's removals.
     pub fn shows_secret(&self) -> bool {
         let collects = |removal: &pb::Removal| removal.pins_read_at != 0;
         self.needs().secret

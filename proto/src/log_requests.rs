@@ -26,7 +26,7 @@ impl pb::ReadLog {
 
 impl pb::SkipNumbers {
     /// Returns how many ids of each kind are skipped. More than [`RESTORES_MAX`](crate::limits::RESTORES_MAX)
-    /// restores may exhaust the short counters, but never bring the 64-bit counters near their end.
+    /// restores may exhaust the shorter id counters, but never bring the 64-bit counters near overflow.
     pub fn count(&self) -> u64 {
         match self.restores {
             0 => SKIPPED_NUMBERS,

@@ -83,7 +83,7 @@ messages! {
     // Requests, and parts of requests and replies, whose encoded length is measured.
     EdenFile Entry MoreAttributes Opened ShardRequest Steps Write
 
-    // Other messages that are sent in envelopes.
+    // Other messages that are sent inside an `Envelope`, on a stream that carries many calls.
     ShardReply FetchBlocksRequest FetchBlocksReply WriteBlocksRequest WriteBlocksReply
 }
 

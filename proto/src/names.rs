@@ -5,10 +5,11 @@ use crate::limits::{MOUNT_TEXT_BYTES_MAX, NAME_BYTES_MAX, USER_NAME_BYTES_MAX};
 
 /// Suffix of the name under which `publish` removes the old tree.
 pub const REPLACED: &[u8] = b".replaced-by-publish";
-/// Prefix of the name under which the original of a move to another area waits for its removal.
+/// Prefix of the name under which the original tree waits for its removal after a move to another access
+/// area.
 pub const MOVED: &str = ".eggs-moved-";
-/// Suffix added to the name of a move's copy, to name a directory whose key [`MOVER_KEY`] lives as long as
-/// the mover.
+/// Suffix that turns the name of a move's copy into the name of a directory whose key [`MOVER_KEY`] exists as
+/// long as the moving process is alive.
 pub const MOVER: &[u8] = b"-mover";
 pub const MOVER_KEY: &str = "alive";
 /// The directory that has the multipart uploads of S3.
@@ -20,27 +21,28 @@ pub const EXPORT_OWNER: &str = ".eggs-export";
 pub const LIFECYCLE: &str = "eggs.s3.lifecycle";
 /// An extended attribute of the directories that are or were above the prefix of a lifecycle rule.
 pub const ABOVE_RULE: &str = "eggs.s3.above_rule";
-/// Prefix of the name of the copy that a move to another area is making.
+/// Prefix of the name of the copy that a move to another access area is making.
 pub const MOVING: &str = ".eggs-moving-";
 
 /// Suffix of the second name of an S3 key. The object `a` uses its second name while a directory has the name
 /// `a`.
 pub const BESIDE: &[u8] = b"\x01\xff";
 
-/// Converts a key's first name to its second, or the second to the first. Returns `None` if the result would
-/// not be a valid name.
+/// Converts the normal file name of an S3 key to the alternative name that is used beside a directory, or the
+/// reverse. Returns `None` if the result would not be a valid name.
 pub fn other_of_key(name: &[u8]) -> Option<Vec<u8>> {
     let other = name.strip_suffix(BESIDE).map_or_else(|| [name, BESIDE].concat(), <[u8]>::to_vec);
     validate(&other).is_ok().then_some(other)
 }
 
-/// The name of a file in its anchor.
+/// The name of a hard-linked file inside its hidden directory (anchor).
 pub const ANCHORED: &[u8] = b"file";
-/// Prefix of the names of stubs.
+/// Prefix of the names of stubs, which are the entries that temporarily own a new hard link in its file's
+/// hidden directory.
 pub const STUB: &str = "link-";
 
-/// Returns the name of the dead entry in an anchor that owns a link until the link gets its name on another
-/// shard.
+/// Returns the name of the deleted entry in a hard-linked file's hidden directory (anchor) that owns a new
+/// link until the link gets its name on another shard.
 pub fn stub(link: InodeId) -> String {
     format!("{STUB}{link}")
 }

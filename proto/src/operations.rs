@@ -2,9 +2,9 @@
 //! function in `shard/core` that runs it.
 //!
 //! A new operation needs a message in `shard.proto` and a line here. The code does not compile without the
-//! line, or if a write has no level in `shard/core/src/level.rs`. The tables are macros because clients need
-//! the permissions, but do not have the functions. Each crate passes a macro that generates what it needs
-//! from the table.
+//! line, or if a write has no feature level in `shard/core/src/level.rs`. The tables are macros because
+//! clients need the permissions, but do not have the functions. Each crate passes a macro that generates what
+//! it needs from the table.
 //!
 //! The required permission is a constant of [`Needs`], and an operation's purpose is a constant of
 //! `access::purpose`. For a few operations, both depend on the request's contents.
@@ -16,7 +16,7 @@ use crate::pb::{self, PolicyKind, shard_request, write_op};
 /// The table of requests to shards.
 ///
 /// The first block lists the requests that one shard answers from its rows. Its columns are the operation,
-/// its name in metrics, how a host reads the present for it (a `Present` of `shard/core`), the required
+/// its name in metrics, how a host reads the current state for it (a `Present` of `shard/core`), the required
 /// permission, and the function. The second block lists the requests that the service handles specially.
 #[macro_export]
 macro_rules! shard_requests {
@@ -27,7 +27,8 @@ macro_rules! shard_requests {
                 GetSpans          "get_spans"           Long   by_state  read::get_spans(shard, view, op);
                 List              "list"                Long   READER    list::list(shard, view, op);
                 ListEden          "list_eden"           Long   READER    read::list_eden(view, op);
-                // The writer of the file has its cookie.
+                // The reader role is enough, because the caller must also have the cookie of the file's
+                // writer.
                 StatEden          "stat_eden"           Long   READER    read::stat_eden(shard, view, op);
                 Check             "check"               Long   READER    read::check_rows(shard, view, op);
                 OpenMany          "open_many"           Long   READER    read::open_many(shard, view, op);
@@ -54,7 +55,7 @@ macro_rules! shard_requests {
                 ListUntold        "list_untold"         Long   READER;
                 // This request is answered from the leader's memory.
                 AwaitRecall       "await_recall"        Brief  READER;
-                // These three read no rows for the caller, and count as long.
+                // These three requests read no rows for the caller, and are classified as `Long` reads.
                 ReadLog           "read_log"            Long   DAEMON;
                 Status            "status"              Long   READER;
                 Write             "write"               Long   any_of_its_operations;
@@ -147,7 +148,8 @@ macro_rules! shard_writes {
                 ExpireReaderLease   readers::expire(&op);
                 RecallHold          holds::recall(&op);
                 CountSpans          count_spans::apply(&op);
-                // This operation is written into the log of a stopped store. No caller may request it.
+                // This operation is written directly into the log of a stopped metadata daemon. No caller may
+                // request it.
                 SkipNumbers         skip_numbers::apply(&op);
             }
             {
@@ -179,8 +181,8 @@ macro_rules! shard_writes {
 }
 
 impl shard_request::Op {
-    /// Returns whether a grant can substitute for a role in the cluster. The other operations show or change
-    /// more than one area contains.
+    /// Returns whether a grant can substitute for a cluster-wide role for this operation. The other
+    /// operations show or change more than one access area contains.
     pub fn is_open_to_grants(&self) -> bool {
         use write_op::Op as Write;
         match self {

@@ -1,12 +1,12 @@
-//! Passes: tokens that identify the sender of a request, and that every daemon of the cluster can verify
-//! without contacting another one.
+//! Access tokens (passes), which identify the sender of a request, and which every daemon of the cluster can
+//! verify without contacting another one.
 //!
 //! The format is `NAME:ROLE:NUMBER:EPOCH:MAC`. The MAC is a keyed BLAKE3 hash of the text before it, with a
 //! key derived from the cluster secret. If the user has grants, they come before the MAC, as in `:0r,7w,9a`:
-//! each is an area and the first letter of a role. Daemons running 0.2.0 refuse such a pass, as well as one
-//! with the role `none`.
+//! each is an access area and the first letter of a role. Daemons running 0.2.0 refuse such a pass, as well
+//! as one with the role `none`.
 //!
-//! From level 4 on, `~ID~WAYS~OWNER~LOWERED` follows the name:
+//! From feature level 4 on, `~ID~WAYS~OWNER~LOWERED` follows the name:
 //! `ann~3~8000000000000000,8000000000000101~1000.100~0`. Block services of 0.3.0 may still be running then.
 //! They treat all of that as the name, and accept the pass.
 //!
@@ -18,15 +18,15 @@ use crate::access::{Caller, Role};
 use crate::mac::{self, Key, Mac};
 use crate::pb::{Access, Grant, Owner, UserRole};
 
-/// The key-derivation context for the key that signs passes.
+/// The key-derivation context for the key that signs access tokens (passes).
 const PURPOSE: &str = "EggsFS 2026-12-22 passes of users";
-/// Number of epochs for which a pass is valid, including the current one.
+/// Number of epochs for which an access token (pass) is valid, including the current one.
 pub const EPOCHS_GOOD: u64 = 4;
 const ROLES: [Role; 5] = [Role::Stranger, Role::Reader, Role::Writer, Role::Admin, Role::Daemon];
 const LETTERS: [(UserRole, char); 3] =
     [(UserRole::Reader, 'r'), (UserRole::Writer, 'w'), (UserRole::Admin, 'a')];
 
-/// The key that passes are signed with.
+/// Derives the key that signs access tokens (passes) from the cluster secret.
 pub fn key(secret: &[u8; 32]) -> Key {
     blake3::derive_key(PURPOSE, secret)
 }
@@ -41,22 +41,22 @@ pub struct Pass {
     pub number: u64,
     pub epoch: u64,
     pub grants: Vec<Grant>,
-    /// The user's id, as in [`UserRow`](crate::pb::UserRow). It is 0 below level 4. In that case this field
-    /// and the following ones are not signed, since stores running 0.3.0 would treat them as part of the
-    /// name.
+    /// The user's id, as in [`UserRow`](crate::pb::UserRow), or 0 below feature level 4. If it is 0, this
+    /// field and the following ones are not signed, since daemons running 0.3.0 would treat them as part of
+    /// the name.
     pub id: u64,
-    /// The directories that lead or led to the user's areas, in ascending order. Empty if the user may read
-    /// everything.
+    /// The current and former ancestor directories of the user's access areas, in ascending order. Empty if
+    /// the user may read everything.
     pub ways: Vec<u64>,
     pub owner: Option<Owner>,
-    /// Whether the pass has fewer rights than its user's login would get. Such a pass cannot create keys,
-    /// links or grants.
+    /// Whether the access token has fewer rights than its user's login would get. Such a token cannot create
+    /// keys, links or grants.
     pub is_lowered: bool,
 }
 
 impl Pass {
-    /// Returns the pass for a daemon, or anyone else who has the cluster secret. Like the secret, it never
-    /// expires.
+    /// Returns the access token (pass) for a daemon, or anyone else who has the cluster secret. Like the
+    /// secret, it never expires.
     pub fn of_daemon() -> Pass {
         Pass { name: "daemon".to_owned(), role: Role::Daemon, epoch: u64::MAX, ..Pass::default() }
     }
@@ -70,7 +70,7 @@ impl Pass {
         format!("{signed}:{mac}")
     }
 
-    /// Returns the text that follows the name.
+    /// Returns the `~ID~WAYS~OWNER~LOWERED` text that follows the user's name in an access token.
     fn tail(&self) -> String {
         if self.id == 0 {
             return String::new();
@@ -80,7 +80,7 @@ impl Pass {
         format!("~{}~{ways}~{owner}~{}", self.id, u8::from(self.is_lowered))
     }
 
-    /// Reads the parts of [`tail`](Self::tail).
+    /// Parses the fields that [`tail`](Self::tail) writes, and adds them to this access token.
     fn with_tail(self, parts: &[&str]) -> Option<Pass> {
         let &[id, ways, owner, lowered] = parts else { return parts.is_empty().then_some(self) };
         let ways = ways.split_terminator(',').map(|directory| u64::from_str_radix(directory, 16).ok());
@@ -92,7 +92,8 @@ impl Pass {
         Some(Pass { id: id.parse().ok()?, ways, owner, is_lowered: lowered != "0", ..self })
     }
 
-    /// Parses and verifies a pass. Returns `None` unless a daemon of the cluster has signed it.
+    /// Parses and verifies an access token (pass). Returns `None` unless a daemon of the cluster has signed
+    /// it.
     pub fn open(text: &str, key: &Key) -> Option<Pass> {
         let (signed, shown) = text.rsplit_once(':')?;
         let shown = HEXLOWER_PERMISSIVE.decode(shown.as_bytes()).ok()?;
@@ -112,7 +113,7 @@ impl Pass {
         pass.with_tail(&head.collect::<Vec<_>>()).filter(|_| parts.next().is_none())
     }
 
-    /// Returns the caller of the requests that present this pass.
+    /// Returns the caller of the requests that present this access token.
     pub fn caller(&self) -> Caller {
         Caller::Known {
             name: self.name.as_str().into(),
@@ -125,12 +126,12 @@ impl Pass {
         }
     }
 
-    /// Returns the highest role that the pass has in any directory.
+    /// Returns the highest role that this access token has in any directory.
     pub fn highest_role(&self) -> Role {
         self.grants.iter().filter_map(|grant| Role::of_user(grant.role())).fold(self.role, Role::max)
     }
 
-    /// Returns this pass with its roles capped at `role`, in the cluster and in every area.
+    /// Returns this access token with its roles capped at `role`, in the cluster and in every access area.
     #[must_use]
     pub fn at_most(mut self, role: Role) -> Pass {
         self.is_lowered |= self.highest_role() > role;
@@ -143,14 +144,14 @@ impl Pass {
         self
     }
 
-    /// Returns whether the pass is still valid.
+    /// Returns whether this access token is still valid.
     pub fn is_good(&self, access: &Access) -> bool {
         self.role == Role::Daemon
             || self.epoch.saturating_add(EPOCHS_GOOD) > access.epoch && !access.removed.contains(&self.number)
     }
 }
 
-/// Returns the name of a user's role, as used in passes and in messages.
+/// Returns the name of a user's role, as used in access tokens (passes) and in messages.
 pub fn role_name(role: Role) -> &'static str {
     if role == Role::Stranger { "none" } else { role.name() }
 }

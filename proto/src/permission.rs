@@ -11,7 +11,8 @@ use crate::pb::{JanitorTaskKind, crossdir_request, registry_request};
 impl crossdir_request::Op {
     pub fn needs(&self) -> Needs {
         match self {
-            // Readers that meet a name in the middle of a move ask how it ended.
+            // Readers that encounter a name in the middle of a move must be able to ask for the move's
+            // outcome.
             Self::ListTransactions(_) | Self::ResolveMove(_) => Needs::READER,
             Self::Mkdir(_)
             | Self::MkdirPath(_)
@@ -41,7 +42,7 @@ impl registry_request::Op {
     pub fn needs(&self) -> Needs {
         match self {
             Self::Hello(_) | Self::GetPass(_) | Self::Join(_) => Needs::STRANGER,
-            // The registry checks the login, as for a pass.
+            // The registry checks the login itself, as it does when it issues an access token (pass).
             Self::GetAccessKey(get) if get.login.is_some() => Needs::STRANGER,
             Self::ListGrants(list) if list.own => Needs::READER,
             // Any client may mount. A reported block is checked before it is repaired.
@@ -50,7 +51,7 @@ impl registry_request::Op {
             }
             Self::CheckPurge(check) if check.only_locks => Needs::DAEMON,
             Self::Whoami(_) | Self::ReportActivity(_) | Self::CheckPurge(_) => Needs::READER,
-            // The list has the names of users.
+            // The activity list contains the names of users, so only admins may read it.
             Self::ListActivity(_) => Needs::ADMIN,
             Self::ReadSamples(_) | Self::ListEvents(_) | Self::ListProblems(_) => Needs::READER,
             Self::NoteChange(note) if !note.user.is_empty() => Needs::DAEMON,
@@ -59,16 +60,17 @@ impl registry_request::Op {
             Self::ListCaches(list) if list.all => Needs::DAEMON,
             Self::Map(_) | Self::ListCaches(_) | Self::ListExports(_) => Needs::READER,
             Self::PutPin(put) if put.pin.as_ref().is_some_and(crate::pb::Pin::is_of_export) => Needs::DAEMON,
-            // A lock limits the admins of the cluster, too.
+            // A locked snapshot also restricts the cluster's admins, so breaking its lock needs the cluster
+            // secret.
             Self::PutPin(put) if put.locks() => Needs::ADMIN,
             Self::DeletePin(delete) if delete.breaks_lock => Needs::DAEMON,
             // Creating a snapshot keeps more history, while deleting one keeps less.
             Self::PutPin(_) => Needs::WRITER,
             Self::DeletePin(_) => Needs::ADMIN,
             Self::FindSettings(_) => Needs::READER,
-            // A link shows only what its creator may read.
+            // A share link shows only what its creator may read.
             Self::AddShareLink(_) | Self::RemoveShareLink(_) | Self::ListShareLinks(_) => Needs::READER,
-            // The janitor compares the sender's rights with the directories.
+            // The janitor checks the sender's rights on the directories when it carries out the handover.
             Self::ChangeHandover(change) if change.is_of_sender() => Needs::WRITER,
             Self::ListHandovers(list) if list.id != 0 => Needs::WRITER,
             Self::ChangeHandover(_) | Self::ListHandovers(_) => Needs::DAEMON,

@@ -24,13 +24,13 @@ pub const DEFAULT_MIRROR_BYTES: u32 = 64 << 10;
 pub const DEFAULT_SPAN_BYTES: u32 = 64 << 20;
 pub const DEFAULT_CELL_BYTES: u32 = 256 << 10;
 
-/// Fitted spans up to this size are mirrored. A hard disk reads 256 KiB in a sixth of the time of a seek, and
-/// a stripe costs four seeks.
+/// Spans with an automatically chosen layout are mirrored up to this size. A hard disk reads 256 KiB in a
+/// sixth of the time of a seek, and a stripe costs four seeks.
 pub fn mirror_bytes_max(storage_class: u32) -> u32 {
     if storage_class == u32::from(crate::limits::CLASS_HDD) { 256 << 10 } else { DEFAULT_MIRROR_BYTES }
 }
 
-/// Returns the policies that apply below level 5 where nothing is set. Every field is present except
+/// Returns the policies that apply below feature level 5 where nothing is set. Every field is present except
 /// `retention`, whose settings [`crate::retention`] inherits.
 pub fn defaults() -> Policies {
     Policies {
@@ -101,8 +101,8 @@ pub fn share(policies: &Policies) -> Option<bool> {
     policies.retention.as_ref()?.share
 }
 
-/// Returns whether new files may have pieces under these policies. Programs before level 3 cannot read such
-/// files.
+/// Returns whether new files may have shared ranges (pieces) under these policies. Programs before feature
+/// level 3 cannot read such files.
 pub fn shares(policies: &Policies) -> bool {
     share(policies) == Some(true)
 }
@@ -137,7 +137,7 @@ impl Inherited {
         self.lineage.missing()
     }
 
-    /// Adds the missing directory, given the policies that are set on it and its parent.
+    /// Adds the directory that `missing` returned, given the policies that are set on it and its parent.
     pub fn add(&mut self, own: &Policies, parent: InodeId) {
         self.policies = inherit(std::mem::take(&mut self.policies), own);
         self.lineage.add(parent);

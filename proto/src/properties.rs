@@ -2,7 +2,7 @@
 //! it (ADR 0059).
 //!
 //! Shards call [`Permissions::of_replacement`] and [`drop_notes`] in `apply`, so changing their results
-//! requires a new level.
+//! requires a new feature level.
 
 use std::collections::BTreeSet;
 
@@ -26,8 +26,8 @@ pub const USER: &str = "user.";
 /// The umask of a writer that has none of its own.
 pub const USUAL_UMASK: u32 = 0o022;
 
-/// Suffix of the JSON of a [`RECORD`] whose object has no notes beyond those in [`NOTED`]. An empty `NOTED`
-/// would take more bytes.
+/// Suffix of the JSON of a [`RECORD`] whose object has no S3 metadata attributes (notes) beyond those listed
+/// in [`NOTED`]. Storing an empty `NOTED` instead would take more bytes.
 const END_OF_NEWER_RECORD: &[u8] = br#","v":1}"#;
 /// The names under which clients commonly store times and checksums of the contents. Used for objects written
 /// by 0.3.0, which lack [`NOTED`].
@@ -89,7 +89,7 @@ pub enum Copying {
 
 impl Property {
     /// Classifies an extended attribute by its name. The name of a `user.*` attribute does not show whether
-    /// it is a note, which [`drop_notes`] determines instead.
+    /// it is S3 metadata (a note), which [`drop_notes`] determines instead.
     pub fn of_xattr(name: &[u8]) -> Property {
         match std::str::from_utf8(name) {
             Ok(RECORD | NOTED | SOURCE_ETAG) => Property::Note,
@@ -196,8 +196,8 @@ impl Creation {
 }
 
 /// Returns the time that a modification time contributes to a file's age, for `Last-Modified` and for expiry.
-/// `touch` counts, and so does a copy onto itself. A time in the future is ignored, because later contents
-/// could not get a later time.
+/// `touch` resets the age, and so does copying an object onto itself. A time in the future is ignored,
+/// because later contents could not get a later time.
 pub fn touched_at(mtime: Time, changed_at: Time) -> Time {
     let mtime = Time(mtime.0.cast_signed().max(0).cast_unsigned());
     let is_future = mtime.0 > changed_at.0.saturating_add(CLOCK_AHEAD_NS);
@@ -208,9 +208,9 @@ fn belongs_to_name(xattr: &[u8]) -> bool {
     Property::of_xattr(xattr).scope() == PropertyScope::Name
 }
 
-/// Returns the attribute that marks the `user.*` attributes in `metadata` as notes, if there are any. It
-/// contains a fingerprint of each name and value, so once a user changes an attribute's value, the attribute
-/// is the user's own.
+/// Returns the attribute that marks the `user.*` attributes in `metadata` as S3 metadata (notes), if there
+/// are any. It contains a fingerprint of each name and value, so an attribute whose value a user changes
+/// stops being a note.
 pub fn noted(metadata: &[(Bytes, Bytes)]) -> Option<(Bytes, Bytes)> {
     let notes = metadata.iter().filter(|(name, _)| name.starts_with(USER.as_bytes()));
     let fingerprints = notes.map(fingerprint).collect::<BTreeSet<_>>();
@@ -222,12 +222,12 @@ fn fingerprint((name, value): &(Bytes, Bytes)) -> String {
     hash.to_hex()[..FINGERPRINT_DIGITS].to_owned()
 }
 
-/// Removes what S3 and its clients have noted about contents that the file no longer has.
+/// Removes the S3 metadata attributes (notes), which describe contents that the file no longer has.
 pub fn drop_notes(xattrs: &mut Xattrs) {
     take_notes(xattrs);
 }
 
-/// Removes the notes like [`drop_notes`], and returns them.
+/// Removes the S3 metadata attributes (notes) like [`drop_notes`], and returns them.
 pub fn take_notes(xattrs: &mut Xattrs) -> Xattrs {
     let value_of =
         |wanted: &str| xattrs.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.clone());

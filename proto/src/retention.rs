@@ -143,8 +143,9 @@ pub fn keeps_all(own: &Policies) -> bool {
 }
 
 impl DirectoryPlaces {
-    /// Returns whether the directory has only a policy from 0.1.0. See [`keeps_all`]. That field is also set
-    /// together with `versioning`, so that 0.3.0 janitors leave the versions alone.
+    /// Returns whether the directory has only a policy from 0.1.0. See [`keeps_all`]. The `keeps_all` field
+    /// alone does not show this, because it is also set together with `versioning`, so that 0.3.0 janitors
+    /// leave the versions alone.
     pub fn has_policy_of_0_1_0(&self) -> bool {
         self.keeps_all && self.retention.is_none()
     }
@@ -197,7 +198,7 @@ pub fn inherit(near: Option<Retention>, far: Option<&Retention>) -> Option<Reten
     let kept = near.kept.map(|near| over(&near, &far.kept.unwrap_or_default())).or(far.kept);
     let tiers = near.tiers.unwrap_or_default().over(far.tiers.unwrap_or_default()).if_set();
     let mut quotas = near.quotas;
-    // A walk that continues at a directory passes it twice.
+    // Remove duplicate quotas, because a path walk that resumes at a directory visits that directory twice.
     quotas.retain(|near| far.quotas.iter().all(|far| far.directory != near.directory));
     quotas.extend(&far.quotas);
     let versioning = Versioning::inherit(near.versioning, far.versioning.as_ref());
@@ -240,7 +241,8 @@ pub fn changed(
     changed_with(retention, set, (unset, &[]), now, at_once)
 }
 
-/// Works like [`changed`], and also unsets lifetimes.
+/// Returns a directory's own policy after a change, like [`changed`], and can also unset the lifetime
+/// settings.
 ///
 /// # Errors
 /// Fails if the policy was changed too often recently.

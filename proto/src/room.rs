@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 
 use crate::{ShardId, pb};
 
-/// The groups that have a replica on an almost full disk. New data goes to all replicas, and a store stops
-/// when it cannot write its log, so one such replica is enough to refuse new data.
+/// The Raft groups that have a replica on an almost full disk. New data goes to all replicas, and a metadata
+/// daemon stops when it cannot write its log, so one such replica is enough to refuse new data.
 #[derive(Debug, Clone, Default)]
 pub struct FullHosts(BTreeMap<u32, String>);
 
 impl FullHosts {
-    /// Finds the affected groups in a map. Stores that are down do not count.
+    /// Finds the Raft groups with a replica on an almost full disk. Metadata daemons that are down do not
+    /// count.
     pub fn from_map(map: &pb::ClusterMapReply) -> FullHosts {
         let full = map.stores.iter().filter(|store| store.alive && store.full);
         let full: BTreeMap<u64, &String> = full.map(|store| (store.id, &store.host)).collect();

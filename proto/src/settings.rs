@@ -1,7 +1,7 @@
 //! The kinds of settings that a directory can have, and who may remove them (ADR 0058).
 //!
-//! A setting belongs to the inode of its directory. `client/src/settings/` finds settings, and hands them
-//! over when another inode takes the directory's place.
+//! A setting belongs to the inode of its directory. `client/src/settings/` finds settings, and transfers them
+//! when another inode replaces the directory.
 
 use crate::access::Role;
 use crate::pb::change_handover::Change;
@@ -56,7 +56,7 @@ impl Setting {
 }
 
 /// Refuses a caller who may not unset all of a directory's `own` policies, and so may not remove the
-/// directory. `role_in` gives the caller's role for a list of areas.
+/// directory. `role_in` gives the caller's role for a list of access areas.
 ///
 /// # Errors
 /// Returns a human-readable reason for the refusal.
@@ -66,7 +66,7 @@ pub fn check_may_end(
     role_in: impl Fn(&[u64]) -> Role,
 ) -> Result<(), String> {
     let kept = retention::own(own).and_then(|own| own.kept).unwrap_or_default();
-    // Any writer can make a scratch directory, which keeps nothing.
+    // Any writer can make a scratch directory, which retains no history, so its policy needs no admin.
     let is_of_admin = ![pb::Kept::default(), retention::of_scratch()].contains(&kept)
         || policy::share(own).is_some()
         || pb::Versioning::of(own).is_some();

@@ -4,8 +4,8 @@ use crate::limits::DATA_BLOCKS_MAX;
 use crate::pb;
 use crate::policy::mirror_bytes_max;
 
-/// Number of data blocks in a stripe if there are enough drives. A stripe has twice its parity instead if
-/// that is more.
+/// Number of data blocks in a stripe if there are enough drives. If twice the number of parity blocks is
+/// more, that is used instead.
 const DATA_BLOCKS: u32 = 4;
 
 impl pb::BlockServiceInfo {

@@ -56,7 +56,7 @@ impl pb::DiskDomains {
         self.disks.binary_search(&disk).ok().and_then(|index| self.drives.get(index).copied()).unwrap_or(disk)
     }
 
-    /// Disks and their domains.
+    /// Returns each disk with its failure domain.
     pub fn iter(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
         self.disks.iter().copied().zip(self.domains.iter().copied())
     }
@@ -68,8 +68,8 @@ impl pb::DiskDomains {
     /// Returns a digest of the disks, their domains and their drives, or 0 if there are no disks.
     pub fn digest(&self) -> u64 {
         let each = self.iter().map(|(disk, domain)| {
-            // The drive does not affect the digest for a disk that is its own drive, as all disks are below
-            // level 5.
+            // The drive does not affect the digest for a disk that is its own drive, which is true of all
+            // disks below feature level 5.
             hash([disk, domain].into_iter().flat_map(u64::to_le_bytes)) ^ disk ^ self.drive(disk)
         });
         each.fold(0, u64::wrapping_add)
@@ -86,13 +86,14 @@ impl FromIterator<(u64, u64)> for pb::DiskDomains {
     }
 }
 
-/// Returns the shape of a span, and the failure domains whose loss would lose it. Returns `None` if the span
-/// has no blocks on disks. A disk whose domain is unknown shares it with no other disk.
+/// Returns the shape of a span (its layout and how its blocks are spread), and the failure domains whose loss
+/// would lose the span. Returns `None` if the span has no blocks on disks. A disk whose domain is unknown
+/// shares a domain with no other disk.
 pub fn shape<D: Ord>(span: &pb::Span, domain_of: impl Fn(u64) -> Option<D>) -> Option<(pb::Shape, Vec<D>)> {
     shape_on_drives(span, domain_of, |disk| disk)
 }
 
-/// Works like [`shape`], for disks that may share drives.
+/// Returns a span's shape and critical failure domains like [`shape`], for disks that may share drives.
 pub fn shape_on_drives<D: Ord>(
     span: &pb::Span,
     domain_of: impl Fn(u64) -> Option<D>,
@@ -189,8 +190,8 @@ fn places(disks: &[u32], most: u32) -> u64 {
     disks.iter().map(|&disks| u64::from(disks.min(most))).sum()
 }
 
-/// Returns how many places can be lost within `parity`, losing the fullest first. Places that `shared` omits
-/// have one block.
+/// Returns how many failure domains, drives or disks can be lost within `parity`, losing those with the most
+/// blocks first. `shared` has their block counts, and omits those with one block.
 fn spare(parity: u32, shared: &[u32]) -> u32 {
     let mut left = parity;
     let mut lost = 0u32;

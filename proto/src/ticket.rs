@@ -1,12 +1,13 @@
-//! Tickets: rights to objects that do not list areas (ADR 0055).
+//! Tickets, which give a user rights to objects that do not list their access areas (ADR 0055).
 //!
-//! A block service does not know the file of a block. A lender may be outside the area of its borrower. An
-//! identity may no longer have an inode. A shard that replies to a user with grants therefore adds a ticket
-//! for each of these, and the user's requests present the tickets.
+//! A block service does not know the file of a block. The source file of shared data (a lender) may be
+//! outside the area of the file that shares it. A file identity, which all versions of a file share, may no
+//! longer have an inode. A shard that replies to a user with grants therefore adds a ticket for each of
+//! these, and the user's requests present the tickets.
 //!
-//! A ticket is sealed for the number of its user. It needs no expiry of its own, because a user who loses a
-//! grant gets a new number. A ticket for an identity is instead sealed for the user's id and one area, so
-//! that locks and new versions there survive the revocation of another grant.
+//! A ticket is sealed (signed) for the number of its user. It needs no expiry of its own, because a user who
+//! loses a grant gets a new number. A ticket for an identity is instead sealed for the user's id and one
+//! area, so that locks and new versions there survive the revocation of another grant.
 
 use std::collections::BTreeMap;
 
@@ -18,15 +19,15 @@ use crate::pb::{self, TicketKind, shard_request};
 
 /// The key-derivation context for the key that seals tickets.
 const PURPOSE: &str = "EggsFS 2026-12-29 tickets of users";
-/// Maximum number of tickets that are considered per request. A request never names more blocks, lenders or
-/// identities than this.
+/// Maximum number of tickets that are considered per request. A request never names more blocks, source files
+/// of shared data, or file identities than this.
 const SHOWN_MAX: usize = 1 << 16;
 
 /// The kind and id of the object that a ticket is for.
 pub type Subject = (TicketKind, u64);
 
-/// Returns the area of the grant through which a user may write to an inode that lists `areas`. If there are
-/// several, returns the newest, which is more likely to remain.
+/// Returns the access area of the grant through which a user may write to an inode that belongs to `areas`.
+/// If there are several, returns the newest, which is more likely to remain.
 pub fn writing_area(grants: &[pb::Grant], areas: &[u64]) -> Option<u64> {
     areas.iter().copied().filter(|&area| granted(grants, &[area]) >= Role::Writer).max()
 }
@@ -64,7 +65,7 @@ impl Office<'_> {
         if let Caller::Known { number, .. } = self.caller { *number } else { 0 }
     }
 
-    /// Returns the caller's id, which is 0 in a pass from below level 4.
+    /// Returns the caller's id, which is 0 in an access token (pass) from below feature level 4.
     fn id(&self) -> u64 {
         if let Caller::Known { id, .. } = self.caller { *id } else { 0 }
     }
@@ -82,8 +83,8 @@ impl Office<'_> {
         u64::from_le_bytes(std::array::from_fn(|at| hash.as_bytes()[at]))
     }
 
-    /// Returns the area of a valid ticket for an identity, or 0 if the ticket is sealed for the user's
-    /// number. 0.3.0 clients do not send the area.
+    /// Returns the access area of a valid ticket for a file identity, or 0 if the ticket is sealed for the
+    /// user's number. 0.3.0 clients do not send the area.
     fn area_of(&self, ticket: &pb::Ticket) -> Option<u64> {
         if ticket.seal == self.seal((TicketKind::TicketIdentity, ticket.subject)) {
             return Some(0);
@@ -94,8 +95,8 @@ impl Office<'_> {
         meant.find(|&area| ticket.seal == self.seal_in(area, ticket.subject))
     }
 
-    /// Returns the identities of the valid tickets, with their areas. Each operation of a request names at
-    /// most one identity.
+    /// Returns the file identities of the valid tickets, with their access areas. Each operation of a request
+    /// names at most one identity.
     fn identities(&self, shown: &[pb::Ticket]) -> BTreeMap<u64, u64> {
         let shown = shown.iter().filter(|ticket| ticket.kind() == TicketKind::TicketIdentity);
         shown.take(BATCH_OPS_MAX).filter_map(|ticket| Some((ticket.subject, self.area_of(ticket)?))).collect()
@@ -112,7 +113,8 @@ impl Office<'_> {
         good
     }
 
-    /// Returns the limits on a request that needs `role`, or `None` if the caller has that role everywhere.
+    /// Returns what a request that needs `role` may access through the caller's grants and tickets, or `None`
+    /// if the caller has that role everywhere.
     pub fn reach(&self, role: Role, shown: &[pb::Ticket]) -> Option<pb::Reach> {
         let everywhere = self.caller.role_in(&[]);
         if everywhere >= role {
@@ -162,11 +164,11 @@ impl Office<'_> {
     }
 }
 
-/// Collects the ticket subjects of a reply.
+/// Collects the objects in a reply that need tickets.
 struct TicketSubjectCollector<'a> {
     caller: &'a Caller,
     subjects: Vec<Subject>,
-    /// The areas of the identities among `subjects`.
+    /// The access areas of the file identities among `subjects`.
     areas: BTreeMap<Subject, u64>,
 }
 
@@ -236,7 +238,7 @@ fn lenders(pieces: &[pb::Piece]) -> impl Iterator<Item = Subject> {
     pieces.iter().filter(|piece| piece.lender != 0).map(|piece| (TicketKind::TicketLender, piece.lender))
 }
 
-/// The tickets that may help a request to a shard.
+/// Returns the objects whose tickets a request to a shard may need.
 pub fn wanted(op: &shard_request::Op) -> Vec<Subject> {
     let lender = |file: &u64| (TicketKind::TicketLender, *file);
     let mut wanted = match op {

@@ -23,8 +23,8 @@ pub fn overlap(one: &str, other: &str) -> bool {
     is_in(one, other) || is_in(other, one)
 }
 
-/// Returns the fingerprints that the registry's stores have reported. The result is empty while hosts may be
-/// downgraded to a version without fingerprints.
+/// Returns the fingerprints that the registry's data directories (stores) have reported. The result is empty
+/// while hosts may be downgraded to a version without fingerprints.
 pub fn birthmarks(map: &pb::ClusterMapReply) -> Vec<pb::StoreBirthmark> {
     let stores = map.stores.iter().filter(|store| store.kind() == pb::StoreKind::StoreShuckle);
     let reported = stores.filter(|store| store.birthmark != 0 && map.level >= LEVEL_0_4_0);

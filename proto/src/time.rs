@@ -59,13 +59,14 @@ impl fmt::Debug for Time {
 pub struct Date(pub u64);
 
 impl Date {
-    /// Takes an instant as a date without consulting the calendar. This is correct for a request or log entry
-    /// that carries no date, because its leader found the two to be equal.
+    /// Converts an instant to a date without applying the calendar's clock corrections. This is correct for a
+    /// request or log entry that carries no date, because its leader found the two to be equal.
     pub fn uncorrected(instant: Time) -> Date {
         Date(instant.0)
     }
 
-    /// Returns the same number as a [`Time`], for formatting and for released calls that use that type.
+    /// Returns the same number as a [`Time`], for formatting and for already released functions that use that
+    /// type.
     pub fn as_time(self) -> Time {
         Time(self.0)
     }

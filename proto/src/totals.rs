@@ -4,7 +4,8 @@ use crate::pb::{Policies, Quota, Retention, Totals};
 use crate::{InodeId, retention};
 
 impl Totals {
-    /// Returns the totals of a living file or symlink. For a directory, returns the totals of an empty one.
+    /// Returns the totals of a file or symlink that has not been deleted. For a directory, returns the totals
+    /// of an empty one.
     pub fn of(inode: InodeId, size: u64) -> Totals {
         match inode {
             _ if inode.is_directory() => Totals::default(),

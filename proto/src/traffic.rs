@@ -92,7 +92,7 @@ impl pb::Traffic {
 }
 
 impl pb::Sample {
-    /// Adds a later part of the same step, or a later step.
+    /// Adds a sample that covers a later part of the same sampling interval, or a later interval.
     pub fn add(&mut self, later: &pb::Sample) {
         self.covered_us = self.covered_us.saturating_add(later.covered_us);
         if let Some(traffic) = &later.traffic {

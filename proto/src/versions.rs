@@ -84,7 +84,8 @@ impl Versioning {
         }
     }
 
-    /// Returns the policy of a directory that takes over these changes from its predecessor.
+    /// Returns the versioning policy of a directory that replaces another one, and takes over the times
+    /// (`changes`) at which versioning was turned on or suspended there.
     ///
     /// # Errors
     /// Fails if the changes are not a valid history for any directory.
@@ -111,9 +112,9 @@ impl Versioning {
         !self.changes.partition_point(|&change| change <= instant.0).is_multiple_of(2)
     }
 
-    /// Returns whether a dead entry became a noncurrent version when it died, and has not been dropped since.
-    /// A file qualifies if it was alive at some instant when versioning was on. The former name of a
-    /// directory also qualifies, because it leads to versions.
+    /// Returns whether a deleted entry became a noncurrent version when it was deleted, and has not been
+    /// dropped since. A file qualifies if it existed at some instant when versioning was on. The former name
+    /// of a directory also qualifies, because it leads to versions.
     pub fn has_kept(&self, entry: &Entry) -> bool {
         let state = entry.state();
         let owns_file = (entry.owned || entry.died_at == 0) && InodeId(entry.target).is_file();
@@ -146,7 +147,8 @@ impl Entry {
         self.key_state.unwrap_or_default()
     }
 
-    /// Returns the interval from when the entry became a version of its name until it died.
+    /// Returns the interval from when the entry became a version of its name until it was deleted or
+    /// replaced.
     pub fn life(&self) -> Interval {
         let since = Some(self.state().since).filter(|&since| since != 0).unwrap_or(self.created_at);
         Interval { since, until: if self.died_at == 0 { u64::MAX } else { self.died_at } }
@@ -168,7 +170,8 @@ impl Entry {
         self.is_dropped_until(Time::MAX)
     }
 
-    /// Like `is_dropped`, but considers only the part of the entry's life before `end`.
+    /// Returns whether the entry is no longer a version, like `is_dropped`, but considers only the part of
+    /// the entry's lifetime before `end`.
     pub fn is_dropped_until(&self, end: Time) -> bool {
         let since = self.version_since().0;
         let until = self.version_until().min(end).0;
@@ -202,7 +205,7 @@ impl Interval {
 }
 
 impl DropVersion {
-    /// Returns the living entry that this operation unlinks, if any.
+    /// Returns the current (not yet deleted) entry that this operation unlinks, if any.
     pub fn unlinked(&self) -> Option<&VersionEntry> {
         self.dropped.as_ref().filter(|dropped| dropped.died_at == 0 && self.part.is_none_or(Interval::lasts))
     }
@@ -225,8 +228,8 @@ impl Versioned {
         Some(Versioned { versioning, noncurrent_ns })
     }
 
-    /// Returns whether a dead entry is a version at time `now`. An entry that has expired under `noncurrent`
-    /// may still exist in history.
+    /// Returns whether a deleted entry is an object version at time `now`. An entry that has expired under
+    /// `noncurrent` may still exist in history.
     pub fn shows(&self, entry: &Entry, now: Time) -> bool {
         let is_due = entry.version_until().0.saturating_add(self.noncurrent_ns) <= now.0;
         InodeId(entry.target).is_file()

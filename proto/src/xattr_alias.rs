@@ -2,25 +2,26 @@
 //!
 //! Programs copy only the extended attributes that they can list, and local file systems do not store names
 //! that begin with `eggs.`. These attributes therefore have aliases in the user namespace. An alias is not
-//! removed when its file changes, and editors copy it along. For that reason the record's alias begins with a
-//! stamp, the file's modification time, and is valid only for a file with that time.
+//! removed when its file changes, and editors copy it along. For that reason the alias of the S3 record
+//! (ETag, checksums and headers) begins with a stamp, the file's modification time, and is valid only for a
+//! file with that time.
 //!
-//! A mount stores the stamp, because programs such as rsync and tar set the time last. Until then, the notes
-//! (the S3 metadata attributes) are *waiting*. Readers never see notes without a valid record.
+//! A mount stores the stamp, because programs such as rsync and tar set the time last. Until the time is set,
+//! the notes (the S3 metadata attributes) are *waiting*. Readers never see notes without a valid record.
 //!
 //! Clients [`settle`] what they read. Shards call [`confirm`], [`drop_waiting`] and [`outdate`] in `apply`,
-//! so changing these functions requires a new level.
+//! so changing these functions requires a new feature level.
 
 use bytes::Bytes;
 
 use crate::Time;
 use crate::properties::{NOTED, RECORD, TAGS, Xattrs, drop_notes, take_notes};
 
-/// Each stored name with its alias.
+/// The stored name of each S3 metadata attribute, with the alias that programs see.
 const ALIASES: [(&str, &str); 3] =
     [(RECORD, "user.eggsfs.s3"), (NOTED, "user.eggsfs.s3.noted"), (TAGS, "user.eggsfs.s3.tags")];
-/// Prefix of the names under which a client passes the hidden notes of an empty file to a mount. Names with
-/// this prefix are never stored.
+/// Prefix of the names under which a client passes the hidden S3 metadata attributes (notes) of an empty file
+/// to a mount. Names with this prefix are never stored.
 pub const HIDDEN: &[u8] = b"eggs.hidden.";
 const SECOND: i64 = 1_000_000_000;
 
@@ -47,8 +48,8 @@ fn stamp(mtime: Option<Time>) -> i64 {
     mtime.map_or(0, |time| time.0.cast_signed())
 }
 
-/// Strips the stamp from a record if it matches the file's time, either exactly or truncated to seconds (as
-/// tar does). Returns false if the stamp does not match.
+/// Strips the leading timestamp from an S3 record if it matches the file's modification time, either exactly
+/// or truncated to seconds (as tar does). Returns false if the timestamp does not match.
 pub fn confirm(record: &mut Bytes, mtime: Option<Time>) -> bool {
     let digits = record.iter().take_while(|byte| byte.is_ascii_digit() || **byte == b'-').count();
     let stamped = std::str::from_utf8(&record[..digits]).ok().and_then(|text| text.parse::<i64>().ok());
@@ -60,7 +61,8 @@ pub fn confirm(record: &mut Bytes, mtime: Option<Time>) -> bool {
     fits
 }
 
-/// Strips the stamp, and removes the notes if they have no valid record. Returns the removed notes.
+/// Strips the timestamp from the S3 record, and removes the S3 metadata attributes (notes) if there is no
+/// valid record. Returns the removed attributes.
 pub fn settle(xattrs: &mut Xattrs, mtime: Option<Time>) -> Xattrs {
     let holds = match xattrs.iter_mut().find(|(name, _)| name == RECORD) {
         Some((_, record)) => confirm(record, mtime),
@@ -69,23 +71,25 @@ pub fn settle(xattrs: &mut Xattrs, mtime: Option<Time>) -> Xattrs {
     if holds { Xattrs::new() } else { take_notes(xattrs) }
 }
 
-/// Returns whether the record has a stamp that does not match the file's time.
+/// Returns whether the S3 record has a timestamp that does not match the file's modification time.
 fn are_waiting(xattrs: &Xattrs, mtime: Time) -> bool {
     xattrs.iter().any(|(name, record)| name == RECORD && !confirm(&mut record.clone(), Some(mtime)))
 }
 
-/// Removes waiting notes, because new notes are replacing them.
+/// Removes the S3 metadata attributes (notes) that still wait for a matching modification time, because new
+/// ones are replacing them.
 pub fn drop_waiting(xattrs: &mut Xattrs, mtime: Time) {
     if are_waiting(xattrs, mtime) {
         drop_notes(xattrs);
     }
 }
 
-/// Removes the notes of a file whose contents are being replaced. `mtime` is the file's previous time.
+/// Removes the S3 metadata attributes (notes) of a file whose contents are being replaced. `mtime` is the
+/// file's previous modification time.
 ///
-/// Waiting notes are kept, because tar sets them before it writes. [`NOTED`] is kept too: `rsync -X
-/// --inplace` sets all short attributes again after writing, and only that list shows which of them are
-/// notes.
+/// Notes that still wait for a matching modification time are kept, because tar sets them before it writes.
+/// [`NOTED`] is kept too: `rsync -X --inplace` sets all short attributes again after writing, and only that
+/// list shows which of them are notes.
 pub fn outdate(xattrs: &mut Xattrs, mtime: Time) {
     if are_waiting(xattrs, mtime) {
         return;

@@ -12,7 +12,7 @@ use eggs_proto::pb::{write_op, write_result};
 pub(crate) struct AuditedOp {
     /// The index of the operation in the request.
     at: usize,
-    /// The role that the operation needs.
+    /// The role that a caller needs for the operation.
     needs: Role,
     object: Object,
 }
@@ -61,7 +61,7 @@ fn object(op: &write_op::Op) -> Object {
         | Op::EndReaderLease(_) => Object::Other("a lease"),
         Op::SetLock(op) => Object::Inode("file", op.lock.unwrap_or_default().identity),
         Op::TakeNumbers(_) => Object::Other("numbers for new files"),
-        // Users have no reason to request the other operations.
+        // Users have no reason to request the other operations, so log only the operation's name.
         op => Object::Other(op.name()),
     }
 }
@@ -82,7 +82,7 @@ pub(crate) fn made(asked: Vec<AuditedOp>, answer: &Answer) -> Vec<Object> {
             };
             objects(asked, |asked| asked.needs == Role::Admin && is_made(asked.at))
         }
-        // The log names the operation that needs the highest role, so return its objects.
+        // The audit log names the operation that needs the highest role, so return that operation's objects.
         Answer::Error(error) if audit::is_refusal(error) => {
             let highest_role = asked.iter().map(|asked| asked.needs).max();
             objects(asked, |asked| Some(asked.needs) == highest_role)

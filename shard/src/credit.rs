@@ -17,11 +17,11 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-/// Timeout for credit requests. The registry replies sooner unless it is offline, in which case a queue draws
-/// on its reserve.
+/// Timeout for quota credit requests. The registry replies sooner unless it is offline, in which case a write
+/// delegation's queue draws on its reserved credit.
 const ASK_MAX: Duration = Duration::from_secs(1);
-/// Maximum age of a count on which a reserve may be refused. A stale count is acceptable because a write
-/// delegation is only an optimization.
+/// Maximum age of the usage count on which the registry may base its refusal to reserve quota credit. A stale
+/// count is acceptable because a write delegation is only an optimization.
 const RESERVE_COUNT_NS: u64 = 2_000_000_000;
 
 /// The quota state that one write accumulates across its attempts.
@@ -39,9 +39,9 @@ pub(crate) struct CreditManager {
     pub quotas: Quotas,
     clock: Handle,
     spender: Mutex<Spender>,
-    /// Set once this host has reported a quota, which its map may not show yet.
+    /// Set once this host has told the registry about a quota, which the host's cluster map may not show yet.
     has_noted: AtomicBool,
-    /// Signals that a lease may be ending.
+    /// Signals that a quota may require a lease to end.
     ending: Notify,
 }
 
@@ -74,7 +74,7 @@ impl CreditManager {
         cluster.has_quotas || self.has_noted.load(Ordering::Relaxed)
     }
 
-    /// Tells the registry that there are quotas, so that the map informs all hosts.
+    /// Tells the registry that there are quotas, so that all hosts learn of them from the cluster map.
     pub async fn note_quotas(&self, registry: &Registry) -> Result<(), String> {
         self.quotas.ask(registry, pb::TakeCredit { notes_quotas: true, ..Default::default() }).await?;
         self.has_noted.store(true, Ordering::Relaxed);
@@ -152,7 +152,7 @@ impl CreditManager {
         timeout(ASK_MAX, self.quotas.ask(registry, op)).await.unwrap_or_else(late)
     }
 
-    /// Extends the reserves of the leases that a write renews.
+    /// Extends the reserved quota credit of the leases that a write renews.
     pub async fn extend(&self, registry: &Registry, write: &pb::Write) {
         for op in &write.ops {
             let Some(Op::RenewLease(pb::RenewLease { lease })) = op.op else { continue };
@@ -165,8 +165,8 @@ impl CreditManager {
         }
     }
 
-    /// Returns the reserves of the leases that a write has ended to the registry. If that fails, they expire
-    /// by themselves.
+    /// Gives the reserved quota credit of the leases that a write has ended back to the registry. If that
+    /// fails, the reserves expire by themselves.
     pub fn release(&self, registry: &Registry, write: &pb::Write, reply: &pb::WriteReply) {
         for (op, result) in write.ops.iter().zip(&reply.results) {
             if let Some(Op::EndLease(pb::EndLease { lease })) = op.op

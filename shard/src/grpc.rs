@@ -79,7 +79,8 @@ impl StepService for Grpc {
         if requests.len() > STEPS_MAX {
             return Err(Status::invalid_argument(format!("more than {STEPS_MAX} steps in one call")));
         }
-        // Replies that wait here do not count as unread (WI-4), so only daemons may cause them.
+        // Only daemons may send batches, because replies that are buffered here do not count against the
+        // limit on unread replies (WI-4).
         let has_secret = |request: &pb::ShardRequest| {
             request.header.as_ref().is_some_and(|header| self.0.secret.matches(&header.secret))
         };

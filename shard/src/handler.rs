@@ -36,10 +36,11 @@ mod acts;
 mod object_locks;
 mod reads;
 
-/// A write with at least this many operations is a bulk write, and waits while the store is busy with other
+/// A write with at least this many operations is a bulk write, and waits while this daemon is busy with other
 /// bulk writes.
 const BULK_OPS: usize = 32;
-/// Maximum number of credit requests to the registry for one write. After that, the write fails as busy.
+/// Maximum number of quota credit requests to the registry for one write. After that, the write fails as
+/// busy.
 const FETCHES_MAX: usize = 32;
 /// Timeout and error mapping for requests that consensus does not answer.
 pub(crate) const SHELL: ShellOptions =
@@ -60,7 +61,7 @@ struct WriteContext {
     /// Directories in which files must not be locked, each with the error to return.
     refused_locks: BTreeMap<u64, pb::Error>,
     refused_renames: object_lock::RefusedRenames,
-    /// `None` in a cluster without quotas.
+    /// The write's quota state, or `None` in a cluster without quotas.
     bill: Option<Mutex<WriteQuotaState>>,
 }
 
@@ -78,13 +79,13 @@ enum WriteAttempt {
 pub(crate) struct ShardHandler {
     pub(crate) shell: Shell,
     pub(crate) secret: Secret,
-    /// Set once the cluster is known.
+    /// The cluster's id, set once it is known.
     pub(crate) cluster_id: Arc<OnceLock<ClusterId>>,
     /// The block services in the latest cluster map from shuckle.
     pub(crate) cluster: watch::Receiver<Arc<Cluster>>,
     pub(crate) leases: Arc<LeaseTracker>,
     pub(crate) readers: Arc<ReadDelegations>,
-    /// Set once this store has joined.
+    /// The registry client, set once this daemon has joined the cluster.
     pub(crate) registry: Arc<OnceLock<Registry>>,
     pub(crate) loads: Arc<Loads>,
     pub(crate) credit: Arc<CreditManager>,
@@ -357,7 +358,7 @@ impl ShardHandler {
     }
 
     /// Delays garbage collection for a janitor that is unaware of backups, because it runs 0.3.0 or has a
-    /// stale map (BK-2). Janitors are recognized by `with_loans`, which no other caller sets.
+    /// stale cluster map (BK-2). Janitors are recognized by `with_loans`, which no other caller sets.
     fn with_horizon(&self, mut op: Op) -> Result<Op, pb::Error> {
         if let Op::ListGarbage(list) = &mut op
             && list.with_loans
@@ -369,10 +370,12 @@ impl ShardHandler {
         Ok(op)
     }
 
-    /// Returns the registry, if the cluster has reached the level at which the registry checks purges.
+    /// Returns the registry, if the cluster has reached the feature level at which the registry checks
+    /// purges.
     fn checker(&self) -> Result<Option<&Registry>, pb::Error> {
         let registry = self.registry.get().ok_or(ShardError::Busy)?;
-        // This store may not have a map yet.
+        // Use the registry's feature level if it is higher, because this daemon may not have a cluster map
+        // yet.
         let level = self.cluster.borrow().level.max(registry.level());
         Ok((level >= LEVEL_0_4_0).then_some(registry))
     }
@@ -424,7 +427,7 @@ impl WriteContext {
         object_lock::refuse(&mut command, &self.refused_locks);
         object_lock::refuse_renames(&mut command, &self.refused_renames);
         let by = self.caller.name().to_string();
-        // Only reads use `ways`, so leave it out of the command.
+        // Only reads use the list of ancestor directories (`ways`), so leave it out of the command.
         let reach = self.reach.as_deref().map(|reach| pb::Reach { ways: Vec::new(), ..reach.clone() });
         Ok(pb::ShardCommand { by, reach, ..command })
     }

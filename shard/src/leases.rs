@@ -14,12 +14,14 @@ use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
-/// Maximum number of waiting reads per store. Further reads are answered immediately, and their clients poll.
+/// Maximum number of reads per daemon that wait for a change. Further reads are answered immediately, and
+/// their clients poll.
 const WAITING_MAX: usize = 16_384;
 /// Delay before retrying a failed read of a shard's leases.
 const READ_PAUSE: Duration = Duration::from_millis(100);
 
-/// Shard, subject, and a number that distinguishes reads of the same subject.
+/// Identifies a waiting read: its shard, the key of what it watches (the subject), and a number that
+/// distinguishes reads of the same subject.
 type WaiterId = (ShardId, Vec<u8>, u64);
 
 #[derive(Debug)]
@@ -76,7 +78,7 @@ impl LeaseTracker {
         LeaseTracker { began: Instant::now(), state: Mutex::default(), work: Notify::new() }
     }
 
-    /// Runs on the consensus thread.
+    /// Updates the lease timers and waiting reads after a consensus event. Runs on the consensus thread.
     pub fn on_event(&self, event: Event<Effect>) {
         let (Event::Role(group, _) | Event::Effects(group, _)) = &event;
         let Some(shard) = group.shard() else { return };
@@ -146,8 +148,8 @@ impl LeaseTracker {
         }
     }
 
-    /// Runs on the consensus thread, so no effect can be applied between reading the rows and starting their
-    /// timers.
+    /// Starts the lease timers of newly led shards. Runs on the consensus thread, so no effect can be applied
+    /// between reading the lease rows and starting their timers.
     fn start_timers(&self, views: &Views<'_>) {
         let LeaseTrackerState { timers, unread, .. } = &mut *self.state.lock();
         unread.retain(|&shard| {

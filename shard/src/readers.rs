@@ -67,12 +67,12 @@ impl ReadDelegations {
         ReadDelegations { began: Instant::now(), state: Mutex::default(), writers, work: Notify::new() }
     }
 
-    /// Returns the current time on the clock that the core uses.
+    /// Returns the current time on the clock that is passed to `SharedHolds`.
     pub fn now(&self) -> Duration {
         self.began.elapsed()
     }
 
-    /// Calls the core, then performs the wakeups that it requested.
+    /// Runs `call` on the locked delegation state, then wakes the requests that it asked to wake.
     fn with<R>(&self, call: impl FnOnce(&mut ReadDelegationState, Duration) -> R) -> R {
         let mut state = self.state.lock();
         let next = state.holds.next();
@@ -89,7 +89,7 @@ impl ReadDelegations {
         result
     }
 
-    /// Runs on the consensus thread.
+    /// Updates the read delegations after a consensus event. Runs on the consensus thread.
     pub fn on_event(&self, event: &Event<Effect>) {
         let (Event::Role(group, _) | Event::Effects(group, _)) = event;
         let Some(shard) = group.shard() else { return };
@@ -127,7 +127,7 @@ impl ReadDelegations {
         self.state.lock().holds.add_homes(|shard: ShardId| views.get(shard.into()), answer)
     }
 
-    /// Like [`ReadDelegations::add_homes`], but for a read that continues after this instant.
+    /// Like [`ReadDelegations::add_homes`], but captures the current state for a read that completes later.
     pub fn homes(&self, shard: ShardId) -> Option<Homes> {
         self.state.lock().holds.homes(shard)
     }
@@ -233,8 +233,8 @@ impl ReadDelegations {
         }
     }
 
-    /// Runs on the consensus thread, so no effect can be applied between reading the rows and updating the
-    /// in-memory state.
+    /// Loads the reader leases of newly led shards. Runs on the consensus thread, so no effect can be applied
+    /// between reading the rows and updating the in-memory state.
     fn read_leases(&self, views: &Views<'_>) {
         self.with(|state, now| {
             for shard in std::mem::take(&mut state.unread) {
@@ -245,8 +245,8 @@ impl ReadDelegations {
         });
     }
 
-    /// Proposes the expiry of due leases. The result is ignored, because a lease keeps coming due until it
-    /// has ended.
+    /// Proposes ending the expired reader leases. The result is ignored, because an expired lease is proposed
+    /// again until it has ended.
     async fn propose_expiry(self: &Arc<Self>, shell: &Shell, shard: ShardId) {
         let readers = Arc::clone(self);
         let command = move |_: &dyn Table, _| {
@@ -259,7 +259,7 @@ impl ReadDelegations {
 }
 
 impl ReadDelegationState {
-    /// Updates the core with a shard's consensus state, if this store leads the shard.
+    /// Updates `SharedHolds` with a shard's consensus state, if this daemon leads the shard.
     fn catch_up(&mut self, views: &Views<'_>, shard: ShardId, now: Duration) -> Result<(), TableError> {
         let Some(view) = views.get(shard.into()) else { return Ok(()) };
         self.holds.lead(shard, view, entropy, now)?;

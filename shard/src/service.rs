@@ -28,8 +28,8 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum number of shards that recount their spans concurrently. Each recount step delays all shards on the
 /// host.
 const COUNTING_MAX: usize = 4;
-/// Maximum pause between recount steps. The pause is capped because a step that was slow only because it got
-/// lost needs none.
+/// Maximum pause between the steps of a span recount. The pause normally equals the step's duration, but a
+/// step that was slow only because it got lost needs no pause.
 const COUNTING_REST_MAX: Duration = Duration::from_secs(1);
 
 /// The shards of one process.
@@ -84,7 +84,7 @@ impl StoreService for Service {
         grpc::router(self.handler.clone())
     }
 
-    /// Follows the cluster map, expires leases and abandoned files, raises levels and counts spans.
+    /// Follows the cluster map, expires leases and abandoned files, raises feature levels and counts spans.
     fn run<'a>(
         &'a self,
         advertised: &'a str,
@@ -165,7 +165,7 @@ impl Service {
         }
     }
 
-    /// Raises the shards that this store leads to the cluster's current level.
+    /// Raises the shards that this daemon leads to the cluster's current feature level.
     pub fn raise_levels(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let cluster = Arc::clone(&self.cluster.borrow());
@@ -176,7 +176,7 @@ impl Service {
         })
     }
 
-    /// Returns the shards whose local replicas have not reached the cluster's level yet.
+    /// Returns the shards whose local replicas have not reached the cluster's feature level yet.
     pub fn shards_below_level(&self) -> BoxFuture<'_, BTreeSet<ShardId>> {
         let cluster = Arc::clone(&self.cluster.borrow());
         Box::pin(async move {
@@ -189,7 +189,7 @@ impl Service {
         })
     }
 
-    /// Raises the shards' levels whenever the cluster map changes. Never returns.
+    /// Raises the shards' feature levels whenever the cluster map changes. Never returns.
     async fn follow_level(&self) {
         let mut clusters = self.cluster.subscribe();
         loop {
@@ -200,8 +200,8 @@ impl Service {
         }
     }
 
-    /// Notifies the registry of quotas that were set below level 4, if this store leads the root's shard.
-    /// Never returns.
+    /// Notifies the registry of quotas that were set below feature level 4, if this daemon leads the root
+    /// directory's shard. Never returns.
     async fn report_quotas(&self, registry: &Registry) {
         let mut clusters = self.cluster.subscribe();
         loop {

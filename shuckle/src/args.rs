@@ -53,8 +53,8 @@ impl FoundingArgs {
 
     /// Puts these settings into `config`.
     pub fn apply(&self, config: Config) -> Config {
-        // The first host has no peers in its settings, and needs some once its replica has moved to another
-        // host.
+        // Add the remembered registry addresses. The first host has no peers in its settings, and needs some
+        // once its replica has moved to another host.
         let peers = if self.founded {
             eggs_daemon::registry::with_remembered(&self.peers)
         } else {

@@ -140,7 +140,8 @@ pub(crate) fn entry(
             return None;
         }
         Op::DeletePin(op) if is_routine(&op.name) && !op.breaks_lock => return None,
-        // Only trust a daemon that a policy created the snapshot, because an admin could claim that too.
+        // Believe only a daemon's claim that a policy created the snapshot, because an admin could make that
+        // claim too.
         Op::PutPin(pb::PutPin { pin: Some(pin), .. })
             if pin.is_locked() && !(pin.is_automatic() && is_daemon) =>
         {
@@ -152,9 +153,10 @@ pub(crate) fn entry(
         }
         Op::PutJob(_) | Op::ChangeHandover(_) if op.needs().role < Role::Admin => return None,
         Op::DeletePin(op) if is_of_export(&op.name) || !is_any_admin => return None,
-        // Any user could fill the audit log with these.
+        // Omit access key changes by non-admins, because any user could fill the audit log with them.
         Op::AddAccessKey(_) | Op::RemoveAccessKey(_) if !caller.may(Needs::ADMIN, has_secret) => return None,
-        // A new entry would also cause the registry to be rewritten at every backup location.
+        // Omit routine backup requests. A new audit entry would also cause the registry's rows to be
+        // rewritten at every backup location.
         Op::ChangeBackups(op) if !is_audited(op) => return None,
         op => (operation_name(op), object(op)?),
     };

@@ -1,5 +1,5 @@
-//! Handles `TakeCredit`: reads directory locations and sizes from the shards, and runs the counts that
-//! [`eggs_shuckle_core::credit`] requests.
+//! Handles `TakeCredit`, the request for quota credit: reads directory locations and sizes from the shards,
+//! and runs the usage counts that [`eggs_shuckle_core::credit`] requests.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -19,11 +19,12 @@ use tokio::time::{Instant, timeout};
 use crate::registry::{Registry, decode, encode, storage};
 use crate::service::GROUP;
 
-/// How long a request waits for counts, and for other callers' credit to expire. After that, the sender
-/// retries.
+/// How long a request waits for usage counts, and for other callers' quota credit to expire. After that, the
+/// sender retries.
 const WAIT_MAX: Duration = Duration::from_millis(300);
 const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// Timeout for a count. While a shard is offline, a count reads the whole tree, which can take long.
+/// Timeout for counting a tree's usage. While a shard is offline, a count reads the whole tree, which can
+/// take long.
 const COUNT_MAX: Duration = Duration::from_secs(600);
 /// Maximum length of each list in a request. This is more than the client library ever needs for one write.
 const LISTED_MAX: usize = 16_384;
@@ -42,7 +43,8 @@ struct CachedParent {
 
 #[derive(Debug, Default)]
 pub(crate) struct QuotaCreditState {
-    /// A cache that saves the shards of upper directories one read for each directory below them.
+    /// A cache of each directory's parent and quota. Without it, the shards of directories near the root
+    /// would serve one read for each directory below them.
     parents: Mutex<HashMap<InodeId, CachedParent>>,
     counted: Notify,
 }
@@ -133,7 +135,8 @@ impl Registry {
     async fn grant(&self, op: &pb::TakeCredit) -> Result<pb::Credits, pb::Error> {
         let consensus = &self.inner.shell.consensus;
         let confirmed = consensus.now();
-        // A deposed leader must not grant credit that its successor does not wait for (QU-3).
+        // Confirm leadership first. A deposed leader must not grant quota credit, because the new leader
+        // would not wait for that credit to expire (QU-3).
         let leads = |views: &Views<'_>, _: Time| views.get(GROUP).map(|_| Ok(()));
         self.as_leader(consensus.read(vec![GROUP], leads)).await?;
         if op.ended_lease != 0 {

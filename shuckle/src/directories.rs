@@ -1,7 +1,7 @@
-//! The registry's only view of directories: their areas, their ancestors, their paths, and whether files may
-//! be locked in them.
+//! The registry's only view of directories: their access areas, their ancestors, their paths, and whether
+//! files may be locked in them.
 //!
-//! Shards hold this information. The registry queries them as a client with the cluster secret, and never on
+//! Shards store this information. The registry queries them as a client with the cluster secret, and never on
 //! the consensus thread.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,7 +26,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// this time are left out.
 const LIST_TIMEOUT: Duration = Duration::from_secs(3);
 const STATS_AT_ONCE: usize = 64;
-/// Enough for the directories of all snapshots and all areas.
+/// Maximum number of directories whose access areas are cached. Enough for the directories of all snapshots
+/// and all areas.
 const REMEMBERED_MAX: usize = 2 * SNAPSHOTS_MAX;
 
 #[derive(Debug)]
@@ -38,11 +39,11 @@ pub(crate) struct DirectoryResolver {
     pub deleted: DeletedNames,
 }
 
-/// A cache of the areas of inodes. No inode leaves or enters an area through a move (ADR 0055), so entries
-/// stay valid until another area is marked.
+/// A cache of the access areas that inodes are in. No inode leaves or enters an area through a move (ADR
+/// 0055), so entries stay valid until another tree is marked as an area.
 #[derive(Debug, Default)]
 struct AreaCache {
-    /// The areas that were marked when `areas` was last cleared.
+    /// The access areas whose trees were completely marked when `areas` was last cleared.
     marked: Vec<u64>,
     areas: BTreeMap<u64, Vec<u64>>,
 }
@@ -70,15 +71,15 @@ impl DirectoryResolver {
         })
     }
 
-    /// Returns the areas that an inode lists.
+    /// Returns the access areas that an inode is in.
     pub async fn areas(&self, inode: InodeId) -> Result<Vec<u64>, pb::Error> {
         let found = Upkeep::new(self.client().await?).attributes_of(inode).await;
         let found = found.map_err(|error| failed(&error))?;
         Ok(found.ok_or_else(|| RegistryError::NotFound.with("the inode"))?.areas)
     }
 
-    /// Returns the areas of many directories, as far as the shards reply in time. `marked` has the numbers of
-    /// all marked areas.
+    /// Returns the access areas of many directories, as far as the shards reply in time. `marked` has the
+    /// numbers of all areas whose trees are completely marked.
     pub async fn areas_of_all(&self, wanted: BTreeSet<u64>, marked: Vec<u64>) -> BTreeMap<u64, Vec<u64>> {
         let mut found = BTreeMap::new();
         {
@@ -126,14 +127,15 @@ impl DirectoryResolver {
         Ok(way)
     }
 
-    /// Refuses a move that would separate locked versions from their keys.
+    /// Refuses a move that would separate locked object versions from their S3 keys.
     pub async fn check_move(&self, op: &pb::AllowMove) -> Result<(), pb::Error> {
         let Err(error) = Internal(self.client().await?).check_keeps_keys(op).await else { return Ok(()) };
         match &error {
             ClientError::Refused { reason, .. } if error.is_object_locked() => {
                 Err(pb::Error { message: reason.clone(), ..RegistryError::Malformed.bare() })
             }
-            // The move itself will fail for the same reason.
+            // Allow the move if an inode is not found, because the move itself will then fail for the same
+            // reason.
             _ if error.is_not_found() => Ok(()),
             _ => Err(failed(&error)),
         }

@@ -12,7 +12,7 @@ use eggs_proto::{ClusterId, StoreId};
 /// The answer of a peer to a greeting.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Greeting {
-    /// The peer is part of this cluster. It may also report its store id.
+    /// The peer belongs to the cluster with this id. It may also report its store id.
     Cluster(ClusterId, Option<StoreId>),
     /// The peer has no cluster, and is also waiting.
     NoCluster,
@@ -105,7 +105,7 @@ async fn greet(address: &str, channel: Channel) -> Greeting {
 pub(crate) enum FoundingDecision {
     Found,
     Join,
-    /// Names the missing peers and the reason.
+    /// Wait for peers that have not replied. The text names them and the reason.
     Wait(String),
 }
 

@@ -86,7 +86,7 @@ async fn serve(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
         None => tracing::info!(%address, version = eggs_daemon::VERSION, "ready to create or join a cluster"),
     }
     systemd::ready();
-    // The port closes after another host has taken over the leadership.
+    // Use a separate token, so that the port closes only after another host has taken over the leadership.
     let close = CancellationToken::new();
     let routes = service.encrypted(Routes::from(router).with(peer_streams(vec![service.peers()])));
     let served = tokio::spawn(server::serve(listener, routes, close.clone()));

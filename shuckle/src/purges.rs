@@ -35,7 +35,7 @@ impl PurgeChecker {
         upkeep.check_purge(op, visible).await.map_err(|error| failed(&error))
     }
 
-    /// Determines which entries the locked snapshots in `all` protect.
+    /// Determines which of the entries to purge are protected by the locked snapshots in `all`.
     pub async fn check_locks(
         &self,
         directories: &DirectoryResolver,

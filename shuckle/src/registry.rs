@@ -67,7 +67,7 @@ pub(crate) struct Inner {
     news: Notify,
     /// Serializes the writes that set the wanted replicas or leaders of groups.
     placement: SerializedWriter,
-    /// Wakes the task that finds the ancestors of areas.
+    /// Wakes the task that finds the ancestor directories of access areas.
     pub areas_changed: Notify,
     /// This store's connection to the cluster, for sending requests to other replicas.
     joined: OnceLock<Joined>,
@@ -122,9 +122,9 @@ impl Registry {
         let _ = self.inner.joined.set(joined);
     }
 
-    /// Refuses an unauthenticated request in a closed cluster. Other services leave this to the port, but
-    /// some registry requests are open to unauthenticated callers. A client whose pass has expired gets a new
-    /// one when it receives this status.
+    /// Refuses an unauthenticated request in a closed cluster. Other services leave this check to the
+    /// listening port, but some registry requests are open to unauthenticated callers. A client whose access
+    /// token has expired gets a new one when it receives this status.
     fn refuse_stranger(&self, request: &pb::RegistryRequest, extensions: &Extensions) -> Result<(), Status> {
         let caller = caller_of(extensions);
         if !caller.is_stranger() {
@@ -234,8 +234,8 @@ impl Registry {
                 self.with_clock(answer, report).await?
             }
             Op::ListPins(op) => {
-                // Raising the fence writes to the log, so only do it for admins. Shards refuse purges by
-                // other callers anyway.
+                // Raising the purge fence writes to the log, so only do it for admins. Shards refuse purges
+                // by other callers anyway.
                 if caller.may(Needs::ADMIN, has_secret) || caller.has_grant(Role::Admin) {
                     self.fence_purge(Time(op.purges_until)).await?;
                 }
@@ -247,7 +247,7 @@ impl Registry {
             Op::Whoami(_) => Answer::Identity(eggs_shuckle_core::identity(&caller)),
             Op::GetPass(op) => Answer::Pass(Box::pin(self.pass(PassCredential::Login(op))).await?),
             Op::ListGrants(op) if is_limited && !op.own => Box::pin(self.managed_grants(op, &caller)).await?,
-            // These replies contain secrets.
+            // Require a local or encrypted connection, because these replies contain secrets.
             Op::Join(_) | Op::AddAccessKey(_) | Op::GetAccessKey(_) | Op::ReadRegistry(_)
                 if !is_private(extensions) =>
             {
@@ -306,8 +306,8 @@ impl Registry {
         Ok(pb::HelloReply { store, access: Some(self.inner.secret.gate().access()), ..hello })
     }
 
-    /// Passes the access state to this process's port. Newer state that the port has learned elsewhere is
-    /// kept.
+    /// Gives this process's listening port the state that it needs to check access tokens. Newer state that
+    /// the port has learned elsewhere is kept.
     pub(crate) fn learn(&self, access: Option<&pb::Access>) {
         if let Some(access) = access {
             self.inner.secret.gate().learn(access);
@@ -334,7 +334,7 @@ impl Registry {
 
     /// Returns all snapshots. The leader confirms its leadership first, because a deposed leader may not know
     /// the newest snapshots, and the data that they protect would be collected. A `limited` caller gets only
-    /// the snapshots that a purge may name to it.
+    /// the snapshots whose names a purge check may reveal to it.
     pub(crate) async fn pins(&self, limited: Option<Caller>) -> Result<pb::ListPinsReply, pb::Error> {
         let date = self.inner.shell.consensus.deadline_date();
         let read = move |views: &Views<'_>, now| {
@@ -357,8 +357,8 @@ impl Registry {
         self.as_leader(self.inner.shell.consensus.read(vec![GROUP], read)).await
     }
 
-    /// Renews a login. The reply does not say which passes became invalid, so this port reads that from the
-    /// rows. Other ports learn it through their heartbeats.
+    /// Renews a login. The reply does not say which access tokens became invalid, so this daemon reads that
+    /// from the rows. Other daemons learn it through their heartbeats.
     async fn renew_user(
         &self,
         op: Op,
@@ -370,7 +370,7 @@ impl Registry {
         Ok(answer)
     }
 
-    /// Returns an access key for a gateway, with a pass of the key's user.
+    /// Returns an access key for a gateway, with an access token of the key's user.
     async fn access_key(&self, op: pb::GetAccessKey) -> Result<Answer, pb::Error> {
         let secret = self.inner.secret.to_array();
         let epoch = self.inner.secret.gate().access().epoch;
@@ -428,7 +428,7 @@ impl Registry {
         }
     }
 
-    /// Builds the reply to `op`, and adds the fields that the core does not know.
+    /// Builds the reply to `op`, and adds the fields that the deterministic core cannot know.
     fn finished(&self, map: &SharedMap, op: pb::ClusterMap) -> pb::ClusterMapReply {
         let mut map = map.answer(&op, self.inner.stopwatch.now());
         if let Some(counts) = &mut map.access_counts {
@@ -518,7 +518,7 @@ impl Registry {
         write.map_err(|error| storage(&error))
     }
 
-    /// Adds the fields that the core does not know to a reply.
+    /// Completes a reply with the fields that the deterministic core cannot know.
     fn complete(&self, answer: Answer) -> Answer {
         let secret = &self.inner.secret;
         match answer {

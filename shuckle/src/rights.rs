@@ -1,8 +1,8 @@
-//! Handles requests that depend on where directories are: passes with the ancestors of their areas, and
-//! snapshot and grant requests from users with grants.
+//! Handles requests that depend on where directories are: requests for access tokens, which list the
+//! ancestors of their access areas, and snapshot and grant requests from users with grants.
 //!
-//! The cores make the decisions. This module supplies them with what only shards know
-//! ([`directories`](crate::directories)).
+//! The deterministic cores make the decisions. This module supplies them with the information that only
+//! shards have ([`directories`](crate::directories)).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,14 +22,15 @@ use futures_util::{StreamExt as _, stream};
 use crate::registry::Registry;
 use crate::service::GROUP;
 
-/// Timeout for finding ancestors during a login, which must work while a shard is down. After this time the
-/// pass gets the ancestors stored in the rows.
+/// Timeout for finding the ancestor directories of access areas during a login, which must work while a shard
+/// is down. After this time the access token gets the ancestors stored in the rows.
 const CLIMB_FOR_PASS: Duration = Duration::from_millis(700);
-/// Time limit for one search for missing ancestors, and the interval between searches while no area changes.
+/// Time limit for one search for the missing ancestor directories of access areas, and the interval between
+/// searches while no area changes.
 const CLIMB_INTERVAL: Duration = Duration::from_secs(10);
 const CLIMBS_AT_ONCE: usize = 64;
 
-/// The credential on which a pass is issued.
+/// The credential for which an access token is issued.
 #[derive(Debug, Clone)]
 pub(crate) enum PassCredential {
     Login(pb::GetPass),
@@ -50,19 +51,20 @@ impl PassCredential {
 }
 
 impl Registry {
-    /// Returns a signed pass with the current ancestors of its areas.
+    /// Returns a signed access token that lists the current ancestor directories of its access areas.
     pub(crate) async fn pass(&self, claim: PassCredential) -> Result<pb::Pass, pb::Error> {
         let (mut pass, areas) = self.read_pass(claim.clone()).await?;
         if self.extend_ways(areas, CLIMB_FOR_PASS).await {
             pass = self.read_pass(claim).await?.0;
         }
-        // Rows restored from an old backup lag behind the ports until the planner has logged the epoch.
+        // After a restore from an old backup, the epoch in the rows lags behind the epoch that the daemons
+        // enforce, until the planner has logged the newer one.
         pass.epoch = pass.epoch.max(self.inner.secret.gate().access().epoch);
         Ok(eggs_shuckle_core::signed(&pass, &pass::key(&self.inner.secret.to_array())))
     }
 
-    /// Returns a pass, and the areas whose ancestors it includes. The leader confirms its leadership first,
-    /// because a deposed leader may not know who was removed.
+    /// Returns an access token, and the access areas whose ancestors it includes. The leader confirms its
+    /// leadership first, because a deposed leader may not know who was removed.
     async fn read_pass(&self, claim: PassCredential) -> Result<(Pass, Vec<pb::Area>), pb::Error> {
         let health = Arc::clone(&self.inner.health);
         let read = move |views: &Views<'_>, time: Time| {
@@ -78,8 +80,8 @@ impl Registry {
         self.as_leader(self.inner.shell.consensus.read(vec![GROUP], read)).await?
     }
 
-    /// Asks shards for the ancestors of areas, for at most `patience`. Returns whether new ancestors were
-    /// found and logged.
+    /// Asks shards for the ancestor directories of access areas, waiting at most `patience`. Returns whether
+    /// new ancestors were found and logged.
     async fn extend_ways(&self, areas: Vec<pb::Area>, patience: Duration) -> bool {
         let climb = |area: pb::Area| async move {
             ways::growth(&area, self.directories().way(InodeId(area.directory)).await.ok()?)
@@ -97,8 +99,8 @@ impl Registry {
         shell.agreed(GROUP, written).await.is_ok()
     }
 
-    /// Finds the ancestors of new areas, and of areas that have a new top directory. The passes of access
-    /// keys and links rely only on these stored results. Never returns.
+    /// Finds the ancestor directories of new access areas, and of areas that have a new top directory. The
+    /// access tokens of S3 access keys and share links rely only on these stored results. Never returns.
     pub(crate) async fn keep_ways(&self) {
         loop {
             let _ = tokio::time::timeout(CLIMB_INTERVAL, self.inner.areas_changed.notified()).await;
@@ -109,8 +111,9 @@ impl Registry {
         }
     }
 
-    /// Returns a limited caller with the role that it has in the directory that `op` targets. The path of a
-    /// grant is replaced with the real one, because the audit log and other admins rely on it.
+    /// For a caller who is authorized only by grants, returns that caller with the role that it has in the
+    /// directory that `op` targets. The path in a grant request is replaced with the real one, because the
+    /// audit log and other admins rely on it.
     pub(crate) async fn in_directory(&self, op: &mut Op, caller: &Caller) -> Result<Caller, pb::Error> {
         if !matches!(op, Op::PutPin(_) | Op::DeletePin(_) | Op::SetGrant(_)) {
             return Ok(caller.clone());
@@ -133,7 +136,8 @@ impl Registry {
         Ok(limited::in_areas(caller, &areas))
     }
 
-    /// Returns all snapshots, or for a limited caller only the snapshots that cover one of its areas.
+    /// Returns all snapshots, or, for a caller who is authorized only by grants, the snapshots that cover one
+    /// of its access areas.
     pub(crate) async fn covering_pins(
         &self,
         caller: &Caller,

@@ -39,14 +39,16 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 const GAUGES_INTERVAL: Duration = Duration::from_secs(5);
 /// Delay before the planner runs after a change was logged, since more changes often follow.
 const NEWS_PAUSE: Duration = Duration::from_millis(20);
-/// The pause between rounds of greetings while there is no cluster.
+/// The pause between attempts to contact the peers while there is no cluster yet.
 const GREET_INTERVAL: Duration = Duration::from_millis(200);
 /// How often missing peers are logged.
 const COMPLAIN_EVERY: Duration = Duration::from_secs(10);
-/// A group of one elects itself immediately, so only a hung disk should reach this limit.
+/// Timeout for creating a cluster. A group with one member elects its leader immediately, so only a hung disk
+/// should reach this limit.
 const FOUND_MAX: Duration = Duration::from_secs(60);
 const FOUND_PAUSE: Duration = Duration::from_millis(2);
-/// The default for a cluster that is founded with three or more peers, so that one host may be lost.
+/// The default number of replicas for a cluster that is created with three or more peers, so that one host
+/// may be lost.
 const REPLICAS_OF_MANY: u32 = 3;
 
 /// Returns how long a new cluster keeps everything that is deleted, regardless of policies. Tests cannot wait
@@ -99,7 +101,8 @@ pub struct Config {
 }
 
 impl Config {
-    /// The `patience` for a registry whose daemons are separate processes.
+    /// How long a new leader waits for heartbeats (`patience`) if the cluster's daemons are separate
+    /// processes.
     pub const PATIENCE: Duration = STALE_AFTER;
     /// The default for `replace_after`, which is longer than a machine takes to reboot.
     pub const REPLACE_AFTER: Duration = eggs_shuckle_core::REPLACE_AFTER;
@@ -251,7 +254,8 @@ impl Service {
         let Some(status) = status else {
             return match cluster {
                 None if self.peers.is_empty() => self.found().await,
-                // The peers are asked after the port was opened.
+                // There is no replica yet. The peers are asked about their cluster later, once the port is
+                // open.
                 None => Ok(()),
                 Some(_) if !self.peers.is_empty() => Ok(()),
                 Some(cluster) => Err(OpenError::Alone { directory: self.directory.clone(), cluster }),
@@ -284,7 +288,7 @@ impl Service {
                 }
                 self.check_replicas(hello.replicas)
             }
-            // The founding was interrupted.
+            // Creating the cluster was interrupted, so finish it.
             None if status.membership.voters == [handle.store()] => self.found().await,
             None => Ok(()),
         }
@@ -332,7 +336,8 @@ impl Service {
             level: LEVEL,
             keep_ns: nanoseconds(KEPT_AT_FIRST),
             grace_ns: nanoseconds(grace()),
-            // A secret kept from a closed cluster closes all ports of this host.
+            // Create the cluster as closed if its secret comes from a closed cluster, because that secret
+            // already makes all ports of this host refuse unauthenticated callers.
             closed: self.closed || self.registry.is_closed(),
         };
         let command = Some(Command::Found(found));
@@ -473,8 +478,8 @@ impl Service {
     /// If creating the cluster fails.
     pub async fn found_or_join(&self) -> Result<(), OpenError> {
         if !self.peers.listed {
-            // This is right for a host that is added to a cluster. But if no peer recognises itself in the
-            // list, none founds a cluster.
+            // Joining is right for a host that is added to a cluster. Warn anyway, because if no peer
+            // recognises itself in the list, none creates a cluster.
             let address = &self.advertised;
             let peers = self.peers.addresses().cloned().collect::<Vec<_>>().join(", ");
             tracing::warn!(
@@ -541,8 +546,8 @@ impl Service {
         loop {
             let leads = f64::from(u8::from(self.registry.leads()));
             metrics::gauge!(LEADS, "kind" => "shuckle", "store" => store.clone()).set(leads);
-            // Only the leader exports these, so that a query over all hosts finds exactly one value, which is
-            // current.
+            // Only the leader exports the cluster metrics, so that a query over all hosts finds exactly one
+            // value, which is current.
             let pause = match self.registry.known_here().await {
                 Some(known) => {
                     known.record();
@@ -560,7 +565,7 @@ impl Service {
         }
     }
 
-    /// Finishes what was accepted, makes everything durable and closes the directory.
+    /// Finishes the accepted requests, makes everything durable and closes the data directory.
     pub fn stop(self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let Service { store, .. } = self;
@@ -580,7 +585,8 @@ fn secret(config: &Config, peers: &FoundingPeers) -> Result<Secret, OpenError> {
         SecretSource::File(path) => Secret::load(path).map_err(OpenError::NoSecret),
         SecretSource::InDirectory if !peers.is_empty() => Err(OpenError::WhichSecret),
         SecretSource::InDirectory => {
-            // The secret is made only in a directory that belongs to us.
+            // Open the data directory first, so that the secret is created only in a directory that belongs
+            // to this daemon.
             let directory = DataDirectory::open(&config.directory, "shuckle")?;
             Ok(Secret::load_or_create(&directory.path().join("secret"))?)
         }

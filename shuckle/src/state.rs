@@ -23,7 +23,7 @@ pub struct Known {
     pub created_at: Time,
     /// Time since this shuckle started.
     pub uptime: Duration,
-    /// This shuckle leads the registry.
+    /// Whether this shuckle leads the registry.
     pub leads: bool,
     /// HOST:PORT of the leader, if another shuckle leads.
     pub leader: String,
@@ -156,8 +156,8 @@ fn record_findings(map: &pb::ClusterMapReply) {
     }
 }
 
-/// Records what janitors have found. Janitors listen on loopback, where a monitoring system cannot reach
-/// them.
+/// Exports metrics about the damage that janitors have found. Janitors listen on loopback, where a monitoring
+/// system cannot reach them.
 fn record_damage(map: &pb::ClusterMapReply) {
     let at_risk = repairs::files_at_risk(map).unwrap_or_default();
     let left = repairs::emptying(map).into_iter().map(|(info, state)| match state {
@@ -173,7 +173,7 @@ fn record_damage(map: &pb::ClusterMapReply) {
         ("eggs_shuckle_repair_bytes", left.fold(0, u64::saturating_add)),
         ("eggs_shuckle_disks_awaiting_decision", undecided as u64),
     ] {
-        // Until a janitor has reported to this leader, 0 would be a guess.
+        // Report NaN until a janitor has reported to this leader, because 0 would be a guess.
         metrics::gauge!(name).set(if map.janitor.is_some() { value as f64 } else { f64::NAN });
     }
     let reported = map.block_services.iter().map(|info| info.reported_blocks as f64).fold(0.0, |a, b| a + b);

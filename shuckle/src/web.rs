@@ -54,7 +54,8 @@ fn api() -> Router<Registry> {
         .route("/version", get(|| async { Json(json!({ "version": eggs_daemon::VERSION, "api": 1 })) }))
 }
 
-/// Refuses users who have only grants (RG-37). The port has already decided about unauthenticated callers.
+/// Refuses users who have only grants (RG-37). The listening port has already admitted or refused
+/// unauthenticated callers.
 async fn refuse_limited(request: Request, next: Next) -> Response {
     let caller = caller_of(request.extensions());
     if caller.is_stranger() || caller.may(Needs::READER, false) {
@@ -70,7 +71,7 @@ async fn peers(State(registry): State<Registry>) -> Response {
     (NO_STORE, Json(json!({ "peers": peers }))).into_response()
 }
 
-/// The status is 503 while the cluster is unavailable.
+/// Reports the cluster's health. The HTTP status is 503 while the cluster is unavailable.
 async fn health(State(registry): State<Registry>) -> Response {
     let known = registry.known().await.ok().filter(|known| known.trouble.is_none());
     let state = known.map_or(summary::State::Unavailable, |known| summary::summarize(&known.map).state);

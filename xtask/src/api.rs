@@ -29,7 +29,7 @@ const LISTING: &str = "client/api.txt";
 const RELEASES: &str = "tests/compat";
 /// The libraries that the manual documents as public API.
 pub const OFFERED: [&str; 3] = ["eggs-client", "eggs-trees", "eggs-report"];
-/// The crates whose types appear in the API of those libraries.
+/// The other crates whose types appear in the API of the public libraries (`OFFERED`).
 const EXPOSED: [&str; 7] = [
     "eggs-proto",
     "eggs-client-core",

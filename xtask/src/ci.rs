@@ -84,8 +84,8 @@ fn clippy() -> Result<()> {
     if !builds_have_lints() {
         return run(cargo(&["clippy", "--workspace", "--all-targets", "--locked", "--", "-D", "warnings"]));
     }
-    // `-D warnings` would stop the build that the tests need. Cargo repeats the warnings of crates that it
-    // has compiled earlier.
+    // Collect warnings from a normal build, because `-D warnings` would abort the build that the tests need.
+    // Cargo repeats the warnings of crates that it has compiled earlier.
     let mut build = cargo(&["build", "--workspace", "--all-targets", "--locked", "--message-format=json"]);
     let built = build.stderr(Stdio::inherit()).output().context("cannot run cargo")?;
     let diagnostics = diagnostics(&String::from_utf8_lossy(&built.stdout));

@@ -18,7 +18,7 @@ const PROGRAMS: [&str; 4] = ["eggs-host", "eggs-s3", "eggsctl", "eggs-csi"];
 
 #[derive(Debug, Args)]
 pub struct Lab {
-    /// The acts to run, by their names in deploy/kubernetes/lab/acts/, or `none` [default: all]
+    /// The scenarios (acts) to run, by their names in deploy/kubernetes/lab/acts/, or `none` [default: all]
     #[arg(value_name = "ACT")]
     acts: Vec<String>,
     /// Use the programs in this directory instead of building them

@@ -6,7 +6,8 @@ use serde::Deserialize;
 
 use crate::steps::cargo;
 
-/// A crate may import only crates of earlier ranks.
+/// The workspace's crates, grouped into layers (ranks) from lowest to highest. A crate may import only crates
+/// of earlier ranks.
 const RANKS: &[&[&str]] = &[
     &["eggs-proto", "eggs-glob"],
     &["eggs-machine", "eggs-client-core", "eggs-rules"],
@@ -24,7 +25,7 @@ const RANKS: &[&[&str]] = &[
         "eggs-wire-core",
     ],
     &["eggs-report-core"],
-    // These crates rank below every I/O shell, so they can run only cores.
+    // These crates rank below every crate that does I/O, so they can run only the deterministic cores.
     &["eggs-simulation", "eggs-crossdir-model", "eggs-fuzz", "eggs-report-fixture"],
     &["eggs-wire", "eggs-cloud", "eggs-mount-point"],
     &["eggs-client", "eggs-daemon", "eggs-chaos"],
@@ -40,13 +41,13 @@ const RANKS: &[&[&str]] = &[
     &["eggs-bench", "eggs-quick-tests", "eggs-system-tests", "xtask"],
 ];
 
-/// Crates that only the named ones may import, whatever the ranks allow.
+/// Pairs of a crate and the only crates that may import it, whatever the ranks allow.
 const ONLY_FOR: &[(&str, &[&str])] = &[
     // Services interact only through messages.
     ("eggs-shard-core", &["eggs-shard", "eggs-simulation"]),
     ("eggs-crossdir-core", &["eggs-crossdir", "eggs-simulation"]),
     ("eggs-blockd-core", &["eggs-blockd", "eggs-fuzz", "eggs-simulation", "eggs-tests"]),
-    // The mount of a cluster never injects faults.
+    // A real cluster's mount must never contain fault injection.
     ("eggs-chaos-core", &["eggs-chaos"]),
     ("eggs-chaos", &["eggsctl"]),
     // The first build in the README must not have to compile the Kubernetes dependencies.

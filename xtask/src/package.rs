@@ -41,7 +41,7 @@ struct CargoPackageMetadata {
 
 #[derive(Deserialize)]
 struct Deb {
-    /// Source, destination, mode.
+    /// The packaged files, each as source, destination and mode.
     assets: Vec<[String; 3]>,
 }
 

@@ -136,7 +136,7 @@ fn run_tests(
     if job.stage == SoakStage::Kernel {
         return kernel::run(suite, &filter, record);
     }
-    // The profile `long` does not end a test after twenty minutes.
+    // Use nextest's `long` profile for these stages, because it does not kill a test after twenty minutes.
     let is_very_long = matches!(job.stage, SoakStage::Sizes | SoakStage::Ignored);
     let profile = if is_very_long { "long" } else { "default" };
     suite.run_with(

@@ -11,8 +11,8 @@ use eggs_proto::{BlockServiceId, backups, flags, pb};
 /// For this long after a purge, the user is assumed to be waiting for it to free space, so backups may be
 /// deleted to help.
 const PURGE_COUNTS_FOR: Duration = Duration::from_secs(600);
-/// Time after a purge during which the cluster's last backup is kept, so that the stores can try to free
-/// enough space by themselves.
+/// Time after a purge during which the cluster's last backup is kept, so that the metadata stores can first
+/// try to free enough space by themselves.
 const LAST_BACKUP_GRACE: Duration = Duration::from_secs(60);
 /// Minimum size of a backup that is deleted to free space. Deleting a smaller backup would free too little.
 const WORTH_BYTES_MIN: u64 = 4 << 20;
@@ -57,8 +57,8 @@ pub fn abandoned(map: &pb::ClusterMapReply, chosen: &BTreeSet<BlockServiceId>) -
 
 /// Returns the disks whose backups prevent a purge from freeing space on a full metadata device. A backup
 /// needs free space in order to shrink, so these backups must be deleted and started from scratch. The
-/// cluster's last backup is deleted only if deleting the others has not helped. That is acceptable because it
-/// would be lost together with that device anyway.
+/// cluster's last backup is deleted only if deleting the others has not helped. That is acceptable because a
+/// failure of the metadata device would destroy that backup anyway.
 pub fn blocking_purge(map: &pb::ClusterMapReply, since_purge: Duration) -> Vec<BlockServiceId> {
     let full = map.stores.iter().filter(|store| store.alive && store.full && store.device != 0);
     let full = full.map(|store| store.device).collect::<BTreeSet<_>>();

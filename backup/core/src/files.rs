@@ -1,8 +1,8 @@
-//! Names and format of the files in a place (a backup folder).
+//! Names and format of the files in a backup folder (a place).
 //!
 //! ```text
 //! manifest-NUMBER           a `BackupManifest`
-//! run-NUMBER-ID-INDEX       a part of a run
+//! run-NUMBER-ID-INDEX       a part of a sequence of records (a run)
 //!
 //! magic "EGGSBKUP"   u32 format, little-endian   body   BLAKE3 of the name, a zero byte, and all bytes before
 //! ```
@@ -57,7 +57,7 @@ impl BackupFileName {
         BackupFileName::Part { number: run.number, id: run.id, index }
     }
 
-    /// Returns the names of a run's files, in order.
+    /// Returns the names of the files that store a sequence of records (a run), in order.
     pub fn of_run(run: &pb::BackupRun) -> impl Iterator<Item = BackupFileName> + '_ {
         (0..run.files).map(move |index| BackupFileName::of_part(run, index))
     }
@@ -72,7 +72,7 @@ impl fmt::Display for BackupFileName {
     }
 }
 
-/// Returns all runs that a manifest references.
+/// Returns all record sequences (runs) that a manifest references: base snapshots, log and registry.
 pub fn runs(manifest: &pb::BackupManifest) -> impl Iterator<Item = &pb::BackupRun> {
     let bases = manifest.groups.iter().filter_map(|group| group.base.as_ref());
     bases.chain(&manifest.log).chain(&manifest.registry)

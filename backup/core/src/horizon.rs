@@ -1,26 +1,29 @@
-//! Computes the horizon, which determines how long garbage blocks are kept for backups (BK-2).
+//! Computes the garbage horizon: the instant up to which garbage blocks can be erased without damaging a
+//! backup (BK-2).
 //!
-//! Every operation that releases a block turns it into garbage of an expired eden file (SH-17). A cut that
-//! includes the expiry no longer needs the block. Each shard has its own horizon, because a new leader with a
-//! slow clock may add entries with times before a cut that was already made.
+//! Every operation that releases a block turns it into garbage of an expired unfinished (eden) file (SH-17).
+//! A backup whose point in time (its cut) includes the expiry no longer needs the block. Each shard has its
+//! own horizon, because a new leader with a slow clock may add log entries with times before a cut that was
+//! already made.
 //!
-//! A horizon remains safe however old it is: the cuts that were promised when it was computed contain all
-//! entries up to it, and so does every later cut. The janitor that writes the backups can therefore publish
-//! the horizon for the other janitors.
+//! A horizon remains safe however old it is: the backups that were guaranteed to be restorable when it was
+//! computed contain all log entries up to the horizon, and so does every later backup. The janitor that
+//! writes the backups can therefore publish the horizon for the other janitors.
 
 use std::collections::BTreeMap;
 
 use eggs_proto::backups::unconditional_horizon;
 use eggs_proto::{GroupId, ShardId, Time, pb};
 
-/// Describes which garbage must be kept for the backups in one place. The default value represents a place
-/// without a cut, whose first backup may reference any block.
+/// Describes which garbage blocks must be kept for the backups on one disk or bucket. The default value
+/// represents a disk or bucket without a backup yet, whose first backup may reference any block.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct BackupPromise {
-    /// For each group, the instant up to which the promised cuts contain every entry that the group will ever
-    /// have.
+    /// For each group, the instant up to which the backups that must stay restorable contain every log entry
+    /// that the group will ever have.
     complete: BTreeMap<GroupId, Time>,
-    /// Whether the last backup round for this place failed and no new round has started.
+    /// Whether the last attempt to write a backup to this disk or bucket failed, and no new attempt has
+    /// started.
     pub is_failing: bool,
 }
 
@@ -36,7 +39,7 @@ impl BackupPromise {
     }
 }
 
-/// The requirements of all places (backup disks and the bucket) for keeping garbage.
+/// Describes which garbage blocks must be kept for the backups on all disks and in the bucket.
 #[derive(Debug, Clone, Default)]
 pub struct BackupPromises {
     pub disks: Vec<BackupPromise>,
@@ -46,14 +49,15 @@ pub struct BackupPromises {
 }
 
 impl BackupPromises {
-    /// Returns the horizon up to which `shard` may list garbage for erasure. `now` must be the time at which
-    /// the promises were collected, because any round that starts after that has a later cut.
+    /// Returns the instant (horizon) up to which `shard` may list garbage for erasure. `now` must be the time
+    /// at which the backups' requirements were collected, because any backup that starts after that captures
+    /// a later instant.
     pub fn horizon(&self, shard: GroupId, now: Time) -> pb::GarbageHorizon {
         self.with_buckets(shard, self.of_disks(shard, now).max(wait_limit(now)))
     }
 
-    /// Adds the horizons of all shards to `report`. The published horizons omit the limit on how long garbage
-    /// waits, so that the cluster map of an idle cluster does not change.
+    /// Adds the garbage horizons of all shards to `report`. The published horizons ignore the limit on how
+    /// long backups may delay erasure, so that the cluster map of an idle cluster does not change.
     pub fn publish(&self, report: &mut pb::BackupReport, now: Time) {
         let horizon = |shard| self.with_buckets(shard, self.of_disks(shard, now));
         let horizons = ShardId::all().map(GroupId::from).map(horizon);
@@ -66,8 +70,8 @@ impl BackupPromises {
         pb::GarbageHorizon { disks: disks.0, buckets: buckets.0 }
     }
 
-    /// Returns the horizon that the backups on disks require for `shard`. Failing places are ignored unless
-    /// all places are failing.
+    /// Returns the instant up to which the backups on disks allow the garbage of `shard` to be erased. Disks
+    /// whose backups are failing are ignored, unless all are failing.
     fn of_disks(&self, shard: GroupId, now: Time) -> Time {
         let working = self.disks.iter().filter(|promise| !promise.is_failing);
         match working.map(|promise| promise.of_group(shard)).min() {
@@ -78,10 +82,11 @@ impl BackupPromises {
     }
 }
 
-/// Returns the horizon for a janitor that does not write backups, based on a `report` of any age.
+/// Returns the instant (horizon) up to which a janitor that does not write backups may erase garbage, based
+/// on a `report` of any age.
 ///
 /// Only the horizon for disks advances with time. The horizon for buckets must not, because a bucket may have
-/// become a place since the report was made.
+/// started to store backups since the report was made.
 pub fn published(report: Option<&pb::BackupReport>, shard: GroupId, now: Time) -> pb::GarbageHorizon {
     let of_shard = |horizons: &[u64]| horizons.get(usize::from(shard.0)).copied().unwrap_or(0);
     let disks = report.map_or(0, |report| of_shard(&report.disk_horizons));

@@ -1,4 +1,4 @@
-//! Retention policy: decides which cuts (backups) a place keeps.
+//! Retention policy: decides which backups (cuts) a disk or bucket keeps.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,18 +10,18 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CutRetention {
-    /// Keeps the newest cut. The previous cut is kept for a day in case a file of the newest is damaged, but
-    /// its blocks may be erased.
+    /// Keeps the newest backup. The previous backup is kept for a day in case a file of the newest is
+    /// damaged, but the data blocks that only the previous backup references may be erased.
     Newest,
-    /// Keeps the last cut of each hour for a day, and after that the last cut of each day, up to the given
-    /// age. A cut's age is measured from when the next cut was made, because in an idle cluster the last cut
-    /// before a mistake may be weeks old.
+    /// Keeps the last backup of each hour for a day, and after that the last backup of each day, up to the
+    /// given age. A backup's age is measured from when the next backup was made, because in an idle cluster
+    /// the last backup before a user's mistake may be weeks old.
     For(Duration),
 }
 
 impl CutRetention {
-    /// Returns the numbers of the manifests to keep. `cuts` holds the number and cut of each manifest, oldest
-    /// first.
+    /// Returns the numbers of the manifests to keep. `cuts` holds each manifest's number and the instant that
+    /// its backup captures, oldest first.
     pub fn retained(self, cuts: &[(u64, Time)], now: Time) -> BTreeSet<u64> {
         let mut retained = BTreeSet::from_iter(cuts.last().map(|&(number, _)| number));
         let pairs = cuts.iter().zip(cuts.iter().skip(1));

@@ -12,17 +12,17 @@ use eggs_rules::doubt::DestructiveWork;
 use crate::error::BackupError;
 use crate::source::BackupSource;
 
-/// Maximum time between the cuts that different places make in the same round.
+/// Maximum time between the instants (cuts) that different disks or buckets capture in the same backup round.
 const ROUND_MAX: Duration = Duration::from_secs(2);
 
 /// The registry's record of backups that contain changes which the cluster lacks.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct BackupReview {
-    /// The registry knows about diverged backups up to this cut. A place with a later diverged backup is left
-    /// untouched.
+    /// The registry knows about diverged backups that were taken up to this instant. A disk or bucket with a
+    /// later diverged backup is left untouched.
     pub known_until: Time,
-    /// Set while the deletion of old backups is suspended because the cluster is in doubt, for example after
-    /// a restore or a clock jump. Backups up to this cut are then kept, and a bucket keeps all its backups.
+    /// Set while the deletion of old backups is suspended because of a suspected restore or clock jump, for
+    /// example. Backups taken up to this instant are then kept, and a bucket keeps all its backups.
     pub kept_until: Option<Time>,
 }
 
@@ -38,8 +38,8 @@ impl BackupReview {
         }
     }
 
-    /// Returns whether the registry already knows about this backup, or about another backup of the same
-    /// round.
+    /// Returns whether the registry has already recorded this backup as diverged, or another backup that was
+    /// written in the same backup round.
     fn knows(&self, manifest: &pb::BackupManifest) -> bool {
         is_from_round_until(manifest, self.known_until)
     }
@@ -50,15 +50,16 @@ impl BackupReview {
     }
 }
 
-/// Returns whether a backup belongs to the round with this cut, or to an earlier round. Each place takes its
-/// own cut, so the backups of one round can be slightly later than `cut`.
+/// Returns whether a backup was written in the backup round that captured the instant `cut`, or in an earlier
+/// round. Each disk or bucket picks its own instant, so the backups of one round can be slightly later than
+/// `cut`.
 fn is_from_round_until(manifest: &pb::BackupManifest, cut: Time) -> bool {
     let later_by = Time(manifest.cut).since(cut);
     let has_later_entries = manifest.groups.iter().any(|group| Time(group.clock) > cut);
     later_by.is_zero() || later_by <= ROUND_MAX && !has_later_entries
 }
 
-/// Returns whether the cluster's history continues the newest backup of a place.
+/// Returns whether the cluster's history is a continuation of the newest backup on a disk or bucket.
 ///
 /// # Errors
 /// Returns [`BackupError::Ahead`] if the histories have diverged and the registry does not know that yet.
@@ -80,7 +81,8 @@ pub async fn is_continued(
 }
 
 /// Returns whether the registry's history is consistent with the leader epoch recorded in `manifest`. This
-/// detects a cluster that was started from an older image even if its logs have since grown past the backup.
+/// detects a cluster that was started from an older copy of its metadata, even if its logs have since grown
+/// past the backup.
 async fn knows_leader_epoch_of(
     source: &impl BackupSource,
     manifest: &pb::BackupManifest,
@@ -92,8 +94,8 @@ async fn knows_leader_epoch_of(
     Ok(manifest.reign == 0 || is_forgotten || reigns.contains(&manifest.reign))
 }
 
-/// Returns whether the cluster has the backup's entries, by asking each group's leader for the last entry
-/// that the backup has of that group.
+/// Returns whether the cluster has all log entries of the backup. Asks each group's leader for the last entry
+/// of that group in the backup.
 async fn has_entries_of(
     source: &impl BackupSource,
     place: BlockServiceId,
@@ -132,7 +134,8 @@ pub(crate) fn cursors<'a>(groups: impl Iterator<Item = &'a pb::BackupGroup>) -> 
 }
 
 /// Returns whether the group's log has diverged from the backup. The clocks are compared too, because two
-/// starts from the same image may give different entries the same index and term, but never the same time.
+/// clusters started from the same copy of the metadata may give different entries the same index and term,
+/// but never the same time.
 pub(crate) fn has_diverged(stored: &pb::BackupGroup, part: &pb::LogPart) -> bool {
     let is_at_cursor = part.entries.is_empty() && !stored.hash.is_empty();
     part.lacks_cursor || is_at_cursor && part.end.as_ref().is_some_and(|end| end.clock != stored.clock)

@@ -41,7 +41,8 @@ pub trait BackupStorage {
     fn delete(&self, names: &[String]) -> impl Future<Output = Result<(), PlaceError>>;
 }
 
-/// The backup files that a place contained when it was listed. Files with unrecognized names are omitted.
+/// The backup files that a disk or bucket contained when it was listed. Files with unrecognized names are
+/// omitted.
 #[derive(Debug, Clone, Default)]
 pub struct PlaceListing {
     names: BTreeMap<BackupFileName, String>,
@@ -113,16 +114,16 @@ pub async fn newest(place: &impl BackupStorage) -> Result<Option<pb::BackupManif
     Ok(None)
 }
 
-/// Reads and verifies every file of a manifest. A damaged file is removed, so that the place's writer notices
-/// that it is missing and starts a new backup from scratch. The writer may remove files concurrently.
+/// Reads and verifies every file of a manifest. A damaged file is removed, so that the backup writer notices
+/// that the file is missing and starts a new backup from scratch. The writer may remove files concurrently.
 ///
 /// # Errors
-/// Fails at the first damaged file, or if the place does not respond.
+/// Fails at the first damaged file, or if the disk or bucket does not respond.
 pub async fn scrub(place: &impl BackupStorage, manifest: &pb::BackupManifest) -> Result<(), BackupError> {
     let runs: Vec<pb::BackupRun> = files::runs(manifest).copied().collect();
     for run in runs {
-        // Stop at the first missing file, since the run is useless without it. This also bounds the work by
-        // the files that exist, whatever count the manifest states.
+        // Stop at the first missing file, since the record sequence (run) is useless without it. This also
+        // limits the work to the files that exist, whatever file count the manifest states.
         for index in 0..run.files {
             if !scrub_file(place, BackupFileName::of_part(&run, index)).await? {
                 break;
@@ -146,10 +147,10 @@ async fn scrub_file(place: &impl BackupStorage, name: BackupFileName) -> Result<
     checked.map(|_| true)
 }
 
-/// Removes all backups from a place that is no longer used.
+/// Removes all backups from a disk or bucket that is no longer used for backups.
 ///
 /// # Errors
-/// Fails if the place does not respond.
+/// Fails if the disk or bucket does not respond.
 pub async fn clear(place: &impl BackupStorage) -> Result<(), BackupError> {
     let listing = PlaceListing::read(place).await?;
     delete(place, listing.names().collect()).await

@@ -1,5 +1,5 @@
-//! Restores one group: loads the rows of its base snapshot, and then applies its log entries up to the cut,
-//! using the production state machine.
+//! Restores one group: loads the rows of its base snapshot, and then applies its log entries up to the
+//! instant that the backup captures (the cut), using the production state machine.
 
 use bytes::Bytes;
 use eggs_machine::group::{self, Applied};
@@ -38,8 +38,8 @@ pub enum ReplayError {
     Table(#[from] TableError),
 }
 
-/// Replays one group up to the backup's cut. Pass it the records of the group's base snapshot, and then the
-/// records of the manifest's log, in order.
+/// Replays one group's log up to the instant that the backup captures (the cut). Pass in the records of the
+/// group's base snapshot, and then the records of the manifest's log, in order.
 #[derive(Debug)]
 pub struct GroupReplay<M, S> {
     machine: M,
@@ -49,11 +49,12 @@ pub struct GroupReplay<M, S> {
     cut: Time,
     /// Index of the last log entry received.
     index: u64,
-    /// The entries after the cut. They are used only to verify the state hash.
+    /// The log entries that are later than the instant that the backup captures. They are used only to verify
+    /// the state hash.
     late: Vec<Bytes>,
 }
 
-/// The state of a group as of the backup's cut.
+/// The state of a group at the instant that the backup captures.
 #[derive(Debug)]
 pub struct ReplayedGroup<M, S> {
     machine: M,
@@ -112,8 +113,8 @@ impl<M: Machine, S: ReplayTable> GroupReplay<M, S> {
         Ok(())
     }
 
-    /// Verifies that applying all entries, including those after the cut, results in the state that the
-    /// cluster had. Returns the state as of the cut.
+    /// Verifies that applying all log entries, including those after the backup's point in time (the cut),
+    /// results in the state that the cluster had. Returns the state as of the cut.
     ///
     /// # Errors
     /// Fails if entries are missing or the state hash differs.
@@ -150,8 +151,8 @@ impl<M: Machine, S: ReplayTable> GroupReplay<M, S> {
         Ok(())
     }
 
-    /// Applies entries until one batch is full or an entry after the cut is reached. Returns the remaining
-    /// entries.
+    /// Applies log entries until one batch is full or an entry is later than the instant that the backup
+    /// captures. Returns the remaining entries.
     fn apply_some<'a>(&mut self, entries: &'a [Bytes]) -> Result<&'a [Bytes], TableError> {
         let mut tx = Tx::new(&self.state, self.hash);
         let mut rest = entries;
@@ -198,8 +199,8 @@ impl<M: Machine, S: ReplayTable> ReplayedGroup<M, S> {
     }
 }
 
-/// Returns the command that makes a shard or the coordinator skip ids, or `None` for any other group.
-/// `restores` has the same meaning as in [`pb::SkipNumbers`].
+/// Returns the command that makes a restored shard or coordinator skip the ids that may already have been
+/// used, or `None` for any other group. `restores` has the same meaning as in [`pb::SkipNumbers`].
 pub fn skip_command(group: GroupId, restores: u32) -> Option<Bytes> {
     let skip = pb::SkipNumbers { restores };
     if group == GroupId::CROSSDIR {
@@ -212,8 +213,8 @@ pub fn skip_command(group: GroupId, restores: u32) -> Option<Bytes> {
     Some(pb::ShardCommand { ops, ..pb::ShardCommand::default() }.encode_to_vec().into())
 }
 
-/// Returns whether `entry` executes at an instant after the cut. A duplicate entry does not execute at all,
-/// so entries from before the cut may still follow it.
+/// Returns whether `entry` executes after `cut`, the instant that the backup captures. A duplicate entry does
+/// not execute at all, so entries from before `cut` may still follow it in the log.
 fn runs_after<M: Machine>(
     machine: &M,
     table: &dyn Table,

@@ -21,7 +21,8 @@ impl RunWriter {
         RunWriter { run: pb::BackupRun { number, id, files: 0, bytes: 0 }, file_bytes, buffer: Vec::new() }
     }
 
-    /// Starts the run with `buffer`, which holds the encoded records of another run.
+    /// Makes the output start with `buffer`, which holds encoded records carried over from another record
+    /// sequence (run).
     pub(crate) fn with_tail(self, buffer: Vec<u8>) -> RunWriter {
         RunWriter { buffer, ..self }
     }
@@ -46,7 +47,8 @@ impl RunWriter {
         Ok(())
     }
 
-    /// Writes the buffered records durably, and returns the description of the run.
+    /// Writes the buffered records durably, and returns the description of the finished record sequence
+    /// (run).
     pub(crate) async fn finish(&mut self, place: &impl BackupStorage) -> Result<pb::BackupRun, BackupError> {
         if !self.buffer.is_empty() {
             self.write(place, self.buffer.len()).await?;

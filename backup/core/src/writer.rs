@@ -1,12 +1,12 @@
-//! Writes the backups of one place (a disk or bucket).
+//! Writes the backups of one disk or bucket (a place).
 //!
-//! Each *round* reads the entries that the groups have committed ([`follow`]), picks an instant and ensures
-//! that no entry before it is missing ([`cut`]), writes a manifest, and removes the files that no manifest
-//! needs ([`tidy`]).
+//! Each *round* reads the log entries that the groups have committed ([`follow`]), picks an instant and
+//! ensures that no entry before it is missing ([`cut`]), writes a manifest, and removes the files that no
+//! manifest needs ([`tidy`]).
 //!
 //! Manifests are numbered, and a place rejects a second file with the same name. If two janitors write
-//! concurrently, only one of them can therefore continue a given manifest. Each manifest references only
-//! files of the previous manifest and files with its own number (BK-3).
+//! concurrently, only one of them can therefore write the successor of a given manifest. Each manifest
+//! references only files of the previous manifest and files with its own number (BK-3).
 
 mod contents;
 mod cut;
@@ -30,19 +30,19 @@ use crate::place::{BackupStorage, PlaceListing, read_manifest, write_file};
 use crate::run::RunWriter;
 use crate::source::BackupSource;
 
-/// Size limits for the files and logs in a place. The simulation uses small values.
+/// Size limits for the backup files and logs on a disk or bucket. The simulation uses small values.
 #[derive(Debug, Clone, Copy)]
 pub struct BackupSizeLimits {
     /// Maximum size of a file's body.
     pub file_bytes: usize,
-    /// A run of entries that is shorter than this is rewritten together with the next round's entries, so
-    /// that a mostly idle cluster creates few files.
+    /// If a backup round writes fewer bytes of log entries than this, the next round rewrites them together
+    /// with its own entries, so that a mostly idle cluster creates few files.
     pub tail_bytes: usize,
     /// Groups get new base snapshots once the log is larger than both this size and twice the size of all
     /// bases.
     pub log_bytes_min: u64,
-    /// Groups get new base snapshots once the log has more than this many runs, because the manifest lists
-    /// every run.
+    /// Groups get new base snapshots once the backed-up log consists of more than this many record sequences
+    /// (runs), because the manifest lists every run.
     pub runs_max: usize,
     /// A group gets a new base snapshot once its logged entries reach this age. A purged name therefore
     /// disappears from the newest backup within twice this time.
@@ -80,9 +80,10 @@ pub struct BackupWriterConfig {
 pub struct BackupWriter<P> {
     place: P,
     plan: BackupWriterConfig,
-    /// The readable manifests in the place, by number.
+    /// The readable manifests on the disk or bucket, by number.
     manifests: BTreeMap<u64, pb::BackupManifest>,
-    /// The next manifest to be written, without its groups and its last run.
+    /// The next manifest to be written. Its groups and its last sequence of log records (run) are not filled
+    /// in yet.
     draft: pb::BackupManifest,
     groups: BTreeMap<GroupId, pb::BackupGroup>,
     log: RunWriter,
@@ -91,12 +92,12 @@ pub struct BackupWriter<P> {
 }
 
 impl<P: BackupStorage> BackupWriter<P> {
-    /// Opens a writer that continues from the newest manifest in the place. Starts from scratch if that
-    /// manifest is damaged or belongs to another line (history).
+    /// Opens a writer that continues from the newest manifest on the disk or bucket. Starts from scratch if
+    /// that manifest is damaged or belongs to a history that has diverged from the cluster's.
     ///
     /// # Errors
-    /// Fails if the place does not respond, if a newer version has written to it, or if its backup is ahead
-    /// of the cluster.
+    /// Fails if the disk or bucket does not respond, if a newer version has written to it, or if its backup
+    /// is ahead of the cluster.
     pub async fn open(
         place: P,
         plan: BackupWriterConfig,
@@ -118,8 +119,9 @@ impl<P: BackupStorage> BackupWriter<P> {
         };
         let mut last = numbers.last().copied().unwrap_or(0);
         if listing.names().any(|name| name.number() > last) {
-            // There are files without a manifest, so a round has failed or is in progress on another janitor.
-            // Claim that round's manifest number, after which its files can be deleted.
+            // There are files without a manifest, so a backup round has failed or is in progress on another
+            // janitor. Write a manifest with that round's number, after which the round's files can be
+            // deleted.
             last += 1;
             let newest = manifests.values().next_back().cloned().unwrap_or_default();
             let copy = pb::BackupManifest { number: last, ..newest };
@@ -147,7 +149,7 @@ impl<P: BackupStorage> BackupWriter<P> {
         self.backups().next_back()
     }
 
-    /// Returns the oldest manifest whose blocks must not be erased.
+    /// Returns the manifest of the oldest backup whose data blocks must not be erased.
     pub fn oldest_promised(&self) -> Option<&pb::BackupManifest> {
         match self.plan.keep {
             CutRetention::Newest => self.newest(),
@@ -155,15 +157,15 @@ impl<P: BackupStorage> BackupWriter<P> {
         }
     }
 
-    /// Returns which garbage must be kept for this place's backups. Call this only after
+    /// Returns which garbage blocks must be kept for this writer's backups. Call this only after
     /// [`BackupWriter::cut`] or [`BackupWriter::tidy`] has succeeded, because until then another janitor may
     /// have written a newer manifest.
     pub fn promise(&self) -> BackupPromise {
         self.oldest_promised().map(BackupPromise::of).unwrap_or_default()
     }
 
-    /// Returns whether a new cut would capture new changes of the shards or the coordinator. Uses the log
-    /// indexes in `map`, so it does not wake any group.
+    /// Returns whether a new backup would capture new changes of the shards or the coordinator. Uses the log
+    /// indexes in `map`, so it does not wake any idle group.
     pub fn is_behind(&self, map: &pb::ClusterMapReply) -> bool {
         self.has_new_changes() || self.lacks_entries(map)
     }
@@ -177,7 +179,7 @@ impl<P: BackupStorage> BackupWriter<P> {
         map.groups.iter().any(is_ahead)
     }
 
-    /// Returns whether the registry has changed since the place's newest backup.
+    /// Returns whether the registry has changed since the newest backup on this disk or bucket.
     ///
     /// # Errors
     /// Fails if the registry does not respond.
@@ -188,7 +190,8 @@ impl<P: BackupStorage> BackupWriter<P> {
         Ok(reply.digest != known_digest)
     }
 
-    /// Returns whether a round would remove old files, which may still contain purged names.
+    /// Returns whether another backup round would remove old backup files, which may still contain purged
+    /// names.
     pub fn is_stale(&self, source: &impl BackupSource) -> bool {
         let has_old_log =
             self.groups.values().any(|stored| follow::is_old(stored, source.now(), self.plan.sizes));
@@ -207,7 +210,8 @@ impl<P: BackupStorage> BackupWriter<P> {
         self.plan.keep = keep;
     }
 
-    /// Returns whether the draft contains changes that a restore of the newest manifest would lack.
+    /// Returns whether the backup that is being prepared contains changes that a restore of the newest
+    /// manifest would lack.
     fn has_new_changes(&self) -> bool {
         let Some(newest) = self.newest() else { return true };
         let is_same = self.groups.values().eq(&newest.groups) && self.draft.registry == newest.registry;

@@ -1,4 +1,4 @@
-//! Runs the stores that a drill has rebuilt, and checks them with fsck.
+//! Starts the metadata stores that a trial restore (drill) has rebuilt, and checks them with fsck.
 
 use std::time::Duration;
 
@@ -15,8 +15,8 @@ use crate::rebuild::HOST;
 /// Timeout for requests to the rebuilt copy. It is long because the copy shares its machine with other
 /// processes, and a failed request would fail the drill.
 const REQUEST_MAX: Duration = Duration::from_secs(120);
-/// Maximum time to wait for the transactions that were in progress at the backup's cut. Some of them must
-/// wait for a lease to expire.
+/// Maximum time to wait for the transactions that were in progress when the backup was taken. Some of them
+/// must wait for a lease to expire.
 const TRANSACTIONS_MAX: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 

@@ -15,15 +15,15 @@ use crate::error::{Error, Result};
 
 const HOLD: Duration = Duration::from_secs(600);
 const RENEWAL_PAUSE: Duration = Duration::from_secs(60);
-/// Maximum time to wait for the janitor to acknowledge the hold. The janitor learns of the hold from the
-/// cluster map, and reports it in its next heartbeat.
+/// Maximum time to wait for the janitor to acknowledge the hold that protects backups from deletion. The
+/// janitor learns of the hold from the cluster map, and reports it in its next heartbeat.
 const OBEYED_MAX: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Debug)]
 pub(super) struct DrillHold<'a> {
     client: &'a Client,
-    /// Expiry time of the hold, as stored in `held_until` of [`pb::BackupSettings`].
+    /// Expiry time of the drill's hold on the backups, as stored in `held_until` of [`pb::BackupSettings`].
     until: Cell<u64>,
 }
 
@@ -34,8 +34,8 @@ impl<'a> DrillHold<'a> {
         Ok(hold)
     }
 
-    /// Waits until the janitor has acknowledged the hold, and returns the first cluster map that shows the
-    /// acknowledgement.
+    /// Waits until the janitor has acknowledged that it must not delete backups, and returns the first
+    /// cluster map that shows the acknowledgement.
     pub async fn until_obeyed(&self) -> Result<pb::ClusterMapReply> {
         let until = self.until.get();
         let obeyed = async {
@@ -50,7 +50,8 @@ impl<'a> DrillHold<'a> {
         tokio::time::timeout(OBEYED_MAX, obeyed).await.unwrap_or(Err(Error::NoJanitor))
     }
 
-    /// Renews the hold periodically. Returns only when the hold has been lost.
+    /// Periodically renews the hold that protects backups from deletion. Returns only when the hold has been
+    /// lost.
     pub async fn keep(&self) -> Error {
         loop {
             tokio::time::sleep(RENEWAL_PAUSE).await;
@@ -60,8 +61,8 @@ impl<'a> DrillHold<'a> {
             };
             match renewed.await {
                 Ok(()) => {}
-                // The hold survives several failed renewals, and the next check detects whether it has
-                // expired.
+                // The hold on the backups lasts long enough to survive several failed renewals, and the next
+                // check detects whether it has expired.
                 Err(Error::Client(error)) => {
                     tracing::debug!(%error, "cannot renew the drill's hold on the backups yet");
                 }
@@ -70,7 +71,7 @@ impl<'a> DrillHold<'a> {
         }
     }
 
-    /// Fails if the hold has expired or was ended.
+    /// Fails if the hold that protects backups from deletion has expired or was released.
     pub async fn check(&self) -> Result {
         // Read the expiry before fetching the map, because a concurrent renewal may set an expiry that the
         // map does not show yet.
@@ -80,13 +81,13 @@ impl<'a> DrillHold<'a> {
         if held_until >= until && map.now < until { Ok(()) } else { Err(Error::HoldEnded) }
     }
 
-    /// Ends the hold, and records the result of the drill.
+    /// Releases the hold that protects backups from deletion, and records the result of the drill.
     pub async fn end(self, drill: pb::BackupDrill) -> Result {
         self.client.change_backups(Change::EndDrill(drill)).await?;
         Ok(())
     }
 
-    /// Ends the hold without a result.
+    /// Releases the hold that protects backups from deletion, without recording a drill result.
     pub async fn release(self) {
         if let Err(error) = self.client.change_backups(Change::HoldNs(0)).await {
             tracing::debug!(%error, "cannot release the drill's hold on the backups: it will expire");

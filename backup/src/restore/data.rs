@@ -21,8 +21,8 @@ use super::PACKAGED_DATA;
 use crate::error::{Error, Result, about};
 use crate::folder::WorkFolder;
 
-/// Folder names of a host's stores. The registry's store comes first, because it receives the [`NEW_SECRET`]
-/// marker and must be moved first.
+/// Folder names of a host's metadata stores. The registry's store comes first, because it receives the
+/// [`NEW_SECRET`] marker and must be moved into the data directory first.
 const STORES: [&str; 3] = ["shuckle", "shard", "crossdir"];
 /// The files that describe the old cluster.
 const DESCRIPTIONS: [&str; 2] = ["FORMAT", "cluster.toml"];
@@ -33,8 +33,8 @@ const WORK: &str = "restoring";
 const DISKS: &str = "disks";
 /// Name prefix of the folders into which a restore moves the files that it replaces.
 const REPLACED_PREFIX: &str = "before-restore-";
-/// Name of an empty marker file in the registry's store. Until that store has run, the marker means that the
-/// secret in the data directory is new and is not the old cluster's secret.
+/// Name of an empty marker file in the registry's data folder. Until the registry has been started from that
+/// folder, the marker means that the secret in the data directory is new and is not the old cluster's secret.
 const NEW_SECRET: &str = "has-new-secret";
 /// Directory entries that are ignored when deciding whether a directory belongs to another program.
 const IGNORED_ENTRIES: [&str; 7] =
@@ -78,8 +78,8 @@ impl RestoreDirectory {
             check_owner(if secret.exists() { &secret } else { path })?;
         }
         data.check_kind(disks)?;
-        // `eggsctl up` does not start while a work folder exists, so remove a leftover folder even if this
-        // restore is then rejected.
+        // `eggsctl up` does not start while a restore's temporary folder exists, so remove a leftover folder
+        // even if this restore is then rejected.
         data.remove_work()?;
         data.check_stores()?;
         Ok(data)
@@ -97,7 +97,7 @@ impl RestoreDirectory {
         self.path == Path::new(PACKAGED_DATA) && !is_used
     }
 
-    /// Fails if an old store is in use or cannot be moved.
+    /// Fails if a metadata store of the old cluster is in use or cannot be moved.
     pub fn check_stores(&self) -> Result {
         for folder in self.hosts().into_iter().chain(self.stores()) {
             let in_use =
@@ -112,7 +112,7 @@ impl RestoreDirectory {
         }
     }
 
-    /// Fails if the old stores look complete, unless `backup` has changes that they lack.
+    /// Fails if the old cluster's metadata stores look complete, unless `backup` has changes that they lack.
     pub fn check_replaceable(&self, backup: Option<&pb::BackupManifest>) -> Result {
         let mut hosts = self.hosts();
         hosts.retain(|host| STORES.iter().any(|name| host.join(name).exists()));
@@ -124,7 +124,7 @@ impl RestoreDirectory {
         }
     }
 
-    /// Returns the paths of the old stores, whether or not they are intact.
+    /// Returns the paths of the old cluster's metadata stores, whether or not they are intact.
     pub fn stores(&self) -> Vec<PathBuf> {
         self.existing(&STORES)
     }
@@ -191,14 +191,14 @@ impl RestoreDirectory {
             Some(old) => write_secret(&old.secret, work.path(), &own).map_err(about(&own))?,
             None => _ = Secret::create(&own)?,
         }
-        // Move the `copies` folders last, because a repeated restore may need the secret in them, which may
-        // also be the only correct one.
+        // Move the `copies` folders aside last. If the restore must be repeated, it may need the cluster
+        // secret that they contain, which may also be the only correct copy.
         for copies in self.existing(&[COPY_OF_SECRET]).iter().filter_map(|copy| copy.parent()) {
             move_aside(copies, aside).map_err(about(copies))?;
         }
         if is_closed {
-            // Record with the secret that the cluster is closed, because `eggsctl host init` looks it up
-            // there.
+            // Record next to the secret that the cluster is closed (requires authentication), because
+            // `eggsctl host init` looks for that setting there.
             Secret::load(&own)?.gate().learn_closed();
         }
         Ok(())
@@ -308,8 +308,8 @@ fn lock(file: &File) -> io::Result<bool> {
     Ok(false)
 }
 
-/// Returns whether a store looks complete, and so may contain changes that no backup has. Only starting the
-/// store can show whether its snapshots are intact.
+/// Returns whether a metadata daemon's data directory looks complete, and so may contain changes that no
+/// backup has. Only starting the daemon can show whether its snapshots are intact.
 fn looks_complete(store: &Path, kind: &str) -> bool {
     let has_log = store.join("log").read_dir().is_ok_and(|mut files| files.next().is_some());
     let is_whole = || match DataDirectory::peek(store, kind) {
@@ -319,8 +319,8 @@ fn looks_complete(store: &Path, kind: &str) -> bool {
     has_log && has_run(store) && is_whole()
 }
 
-/// Returns whether a store has ever been started, by looking for files that only a start creates. Any one of
-/// them is enough, because the user may have deleted another.
+/// Returns whether a metadata daemon has ever been started from this data directory, by looking for files
+/// that only a start creates. Any one of them is enough, because the user may have deleted another.
 fn has_run(store: &Path) -> bool {
     ["state", "written.boot", "ballast"].iter().any(|name| store.join(name).exists())
 }

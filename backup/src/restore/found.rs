@@ -16,25 +16,25 @@ use super::plan::RestoreNote;
 use crate::error::{Error, Result};
 
 const MANIFESTS_IN_FLIGHT: usize = 8;
-/// Maximum time by which a backup may lag behind the newest one and still count as current. All places of a
-/// cluster make their cuts at about the same time, so a place that lags further was failing or no longer
-/// received backups.
+/// Maximum time by which a backup may lag behind the newest one and still count as current. All disks and
+/// buckets of a cluster get their backups at about the same time, so one that lags further was failing or no
+/// longer received backups.
 const BEHIND_MAX: Duration = Duration::from_secs(60);
 
-/// A backup that a restore could use: a manifest with a cut, and the disk or bucket on which it was found.
+/// A backup that a restore could use: its manifest, and the disk or bucket on which it was found.
 #[derive(Debug)]
 pub(super) struct CandidateBackup<'a> {
     pub place: &'a GivenStorage,
     pub manifest: pb::BackupManifest,
     /// The first file that the manifest references but that is missing from the disk or bucket, if any.
     pub missing_file: Option<BackupFileName>,
-    /// Whether this is the newest backup in its place, that is, the place has neither a later cut nor a
-    /// later, damaged manifest.
+    /// Whether this is the newest backup on its disk or bucket, that is, neither a later backup nor a later,
+    /// damaged manifest exists there.
     is_last: bool,
 }
 
-/// Returns all backups, sorted by restore count and then by cut, highest first. Adds a note for each place or
-/// manifest that cannot be read.
+/// Returns all backups, sorted by restore count and then by time, highest first. Adds a warning for each
+/// disk, bucket or manifest that cannot be read.
 pub(super) async fn all<'a>(
     given: &'a [GivenStorage],
     notes: &mut Vec<RestoreNote>,
@@ -43,7 +43,7 @@ pub(super) async fn all<'a>(
     for place in given {
         all.extend(in_place(place, notes).await?);
     }
-    // After a failed backup round, a place contains two copies of the same manifest.
+    // After a failed backup round, a disk or bucket contains the same manifest under two numbers.
     all.dedup_by(|one, other| one.place.id == other.place.id && one.manifest.cut == other.manifest.cut);
     all.sort_by_key(|found| Reverse((found.manifest.restores, found.manifest.cut)));
     Ok(all)
@@ -117,8 +117,8 @@ impl CandidateBackup<'_> {
         self.is_last && newest.since(self.cut()) <= BEHIND_MAX
     }
 
-    /// Fails if a disk belongs to a cluster that was created by a later restore than this backup's cluster,
-    /// and that has made a backup since.
+    /// Fails if a disk belongs to a more recently restored cluster than the one that wrote this backup, and
+    /// that newer cluster has already made a backup of its own.
     pub fn check_later_restores(&self, given: &[GivenStorage], all: &[CandidateBackup<'_>]) -> Result {
         for disk in given.iter().filter(|given| given.as_disk().is_some()) {
             let is_later = |other: &&CandidateBackup<'_>| {

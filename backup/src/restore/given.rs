@@ -50,8 +50,8 @@ struct DiskOpenOptions {
     checks_owner: bool,
 }
 
-/// Opens all disks and buckets that were given to the restore. Skips, with a note, each folder that is not a
-/// disk or whose disk is dead.
+/// Opens all disks and buckets that were given to the restore. Skips, with a warning, each folder that is not
+/// a disk or whose disk has failed.
 pub(super) async fn open(
     options: &RestoreOptions,
     data: &RestoreDirectory,
@@ -108,7 +108,7 @@ impl GivenStorage {
     ) -> Result<GivenStorage> {
         let path = std::path::absolute(path).map_err(about(path))?;
         let name = path.display().to_string();
-        // Report missing permissions as an error, instead of skipping the disk as dead.
+        // Report missing permissions as an error, instead of skipping the disk as if it had failed.
         if let Err(error) = path.read_dir()
             && error.kind() == std::io::ErrorKind::PermissionDenied
         {

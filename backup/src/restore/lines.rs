@@ -10,15 +10,15 @@ use eggs_proto::text::utc_minute;
 use super::found::CandidateBackup;
 use crate::error::{Error, Result};
 
-/// Describes one line (a history of backups) by its newest backup.
+/// Describes one of several diverged backup histories (lines) by its newest backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BackupLine {
-    /// The number by which the user selects this line, starting at 1.
+    /// The number by which the user selects this backup history, starting at 1.
     pub number: usize,
     pub place: String,
     pub cut: Time,
-    /// Human-readable description of how the cluster that wrote this line was created.
+    /// Human-readable description of how the cluster that wrote this backup history was created.
     pub origin: String,
 }
 
@@ -59,8 +59,8 @@ impl fmt::Display for BackupLine {
     }
 }
 
-/// Returns the backups of the line with the given `number`, or of the only line if there is just one. Both
-/// `left` and the result are sorted best first.
+/// Returns the backups of the history (line) with the given `number`, or of the only history if there is just
+/// one. Both `left` and the result are sorted best first.
 pub(super) fn choose<'a>(
     mut left: Vec<&'a CandidateBackup<'a>>,
     number: Option<usize>,

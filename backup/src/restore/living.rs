@@ -15,11 +15,12 @@ use tokio::time::timeout;
 use crate::error::{Error, Result};
 
 const GREETINGS_IN_FLIGHT: usize = 64;
-/// Maximum number of greetings sent to a host that accepts connections. A single greeting times out within a
-/// second, which is too short for a busy host.
+/// Maximum number of handshakes (greetings) attempted with a host that accepts connections. A single
+/// handshake times out within a second, which is too short for a busy host.
 const GREETINGS_MAX: usize = 10;
 const CONNECT_MAX: Duration = Duration::from_secs(3);
-/// A greeting that fails after at least this long is considered to have timed out, not to have been rejected.
+/// A handshake that fails after at least this long is considered to have timed out, not to have been
+/// rejected.
 const TIMED_OUT_AFTER: Duration = Duration::from_millis(900);
 
 /// The ids of the clusters that a restore would replace, and the addresses of their hosts.
@@ -40,7 +41,8 @@ impl OldHosts {
 
     async fn check(&self, address: &str) -> Result {
         let mut answer = cluster_at(address, None).await;
-        // A closed cluster on another machine reveals its id only to clients that have its secret.
+        // A cluster on another machine that requires authentication (a closed cluster) reveals its id only to
+        // clients that have its secret.
         if matches!(&answer, Err(RegistryCallError::Unreachable { reason, .. }) if reason == MUST_ENCRYPT) {
             answer = cluster_at(address, self.secret.as_ref()).await;
             // Backups do not show whether the secret is correct, so a cluster that rejects it could still be

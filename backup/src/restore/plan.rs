@@ -20,8 +20,8 @@ pub struct RestorePlan {
     pub cut: Time,
     /// Whether the restore is read-only, and so takes over no disks or buckets.
     pub is_read_only: bool,
-    /// Whether the old cluster guaranteed to keep the blocks that the backup references. If false, it may
-    /// have erased blocks of files that were deleted or moved after the cut.
+    /// Whether the old cluster guaranteed to keep the blocks that the backup references. If false, the old
+    /// cluster may have erased blocks of files that were deleted or moved after the backup was taken.
     pub is_promised: bool,
     /// If the backup is in a bucket, the instant as of which the bucket has the contents of all files, if
     /// there is such an instant.
@@ -40,7 +40,8 @@ pub struct RestorePlan {
     pub unreadable: UnreadableFiles,
     /// The file that contains the old cluster's secret. If `None`, the new cluster gets a new secret.
     pub secret: Option<PathBuf>,
-    /// The remaining stores of the old cluster. Each is moved into a sibling folder whose name is in `aside`.
+    /// The metadata stores that remain of the old cluster. Each is moved into a sibling folder whose name is
+    /// in `aside`.
     pub old_stores: Vec<PathBuf>,
     pub aside: String,
     pub notes: Vec<RestoreNote>,
@@ -59,14 +60,14 @@ pub struct GivenDisk {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RestoreNote {
-    /// A given folder was skipped because it is empty or its disk is dead.
+    /// A folder that was given to the restore was skipped because it is empty or its disk has failed.
     Skipped { name: String, why: String },
     /// A backup cannot be used. `cut` is `None` if its manifest cannot be read.
     Unusable { place: String, cut: Option<Time>, why: String },
     /// The data directory contains a disk that was not given to the restore.
     NotGiven(PathBuf),
-    /// A disk or bucket was taken over by a restore that happened after the chosen backup. No backup of the
-    /// cluster from that restore is used.
+    /// A disk or bucket was taken over by another restore after the chosen backup was made. This restore does
+    /// not use any backup of the cluster that the other restore created.
     TakenOver(String),
     /// The data directory contains a secret at this path, but the user specified a different secret.
     OtherSecret(PathBuf),

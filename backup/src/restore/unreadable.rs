@@ -34,7 +34,7 @@ pub(super) struct UnreadableCounter {
 }
 
 /// The lists of files that are written for each shard. Each record holds a file id. A record in `Borrowers`
-/// also holds the id of the lender (the file whose contents are shared).
+/// also holds the id of the source file whose data that file shares.
 #[derive(Debug, Clone, Copy)]
 enum FileListKind {
     Lacking,
@@ -57,7 +57,7 @@ impl UnreadableCounter {
     }
 
     /// Counts the unreadable files. Call this after `note_shard` has run for every shard. A file also counts
-    /// as unreadable if any span of one of its lenders is missing.
+    /// as unreadable if it shares data with a source file (lender) that has a missing span.
     pub fn count(&self) -> Result<UnreadableFiles> {
         let mut lacking = BTreeSet::new();
         let add = |lacking: &mut BTreeSet<u64>, file| lacking.len() < FILES_MAX && lacking.insert(file);
@@ -65,8 +65,8 @@ impl UnreadableCounter {
         if lacking.is_empty() {
             return Ok(UnreadableFiles::default());
         }
-        // Each pass follows the chains of lenders one step further. The chains are short, so few passes are
-        // needed.
+        // A file can share the data of a source file (lender) that in turn shares another file's data. Each
+        // pass follows these chains one step further. The chains are short, so few passes are needed.
         let mut has_grown = true;
         while std::mem::take(&mut has_grown) {
             self.read(FileListKind::Borrowers, |[file, lender]| {

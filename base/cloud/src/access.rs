@@ -113,8 +113,8 @@ impl CloudAccess {
         let profile = match environment("AWS_PROFILE").or_else(|| environment("AWS_DEFAULT_PROFILE")) {
             Some(name) => Profile::read(&name, environment)?,
             None if lacks_keys => Profile::read("default", environment)?,
-            // Read only the default configuration, and tolerate errors: a daemon may not be allowed to read
-            // its home directory.
+            // Read only the default profile of the AWS config file, and tolerate errors: a daemon may not be
+            // allowed to read its home directory.
             None if needs_keys && self.url.is_none() => Profile::default_config(environment),
             None => Profile::default(),
         };

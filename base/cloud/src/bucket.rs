@@ -84,8 +84,8 @@ impl Bucket {
     #[doc(hidden)]
     #[must_use]
     pub fn paced(&self) -> Bucket {
-        // Size the window so that all uploads in it complete within a quarter of the idle timeout that aborts
-        // an attempt.
+        // Limit the bytes in flight so that all concurrent uploads complete within a quarter of the idle
+        // timeout that aborts an attempt.
         Bucket { window: Some(Arc::new(UploadWindow::new(self.timeout / 8))), ..self.clone() }
     }
 
@@ -148,8 +148,9 @@ impl Bucket {
         })
     }
 
-    /// Reads a prefix of `range` that is at least one byte long. If a slow response is interrupted, its time
-    /// for retries is already used up, so the bytes received so far are returned instead of an error.
+    /// Reads a prefix of `range` that is at least one byte long. If a slow response is interrupted,
+    /// `object_store` has no time left to retry it, so the bytes received so far are returned instead of an
+    /// error.
     async fn read_some(&self, path: &str, range: Range<u64>) -> Result<(Object, Vec<Bytes>)> {
         let options = GetOptions { range: Some(range.into()), ..Default::default() };
         self.retrying(|| async {

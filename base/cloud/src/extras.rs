@@ -1,5 +1,5 @@
-//! Detects what an S3 bucket has besides its current objects, so that a copy of the bucket can report what it
-//! leaves behind.
+//! Detects the old object versions and the settings of an S3 bucket, so that a command that copies the bucket
+//! can report that they are not copied.
 
 use std::time::Duration;
 

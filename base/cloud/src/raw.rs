@@ -2,7 +2,7 @@
 //! and `Icon\r`, and those with a custom query.
 //!
 //! `object_store` builds a request that it supports, and provides retries and error handling. The transport
-//! then amends the request and signs it again.
+//! then rewrites the request into the intended one and signs it again.
 
 use std::sync::Weak;
 
@@ -62,7 +62,8 @@ fn with_real_key(url_path: &str) -> Option<String> {
     Some(format!("{bucket}{separator}{}", encoded.collect::<String>()))
 }
 
-/// Returns true if the request has changed, and must be signed again.
+/// Rewrites the request with its real key and any requested amendment. Returns true if the request has
+/// changed and must be signed again.
 pub(crate) fn amend(request: &mut HttpRequest) -> http::Result<bool> {
     let path = with_real_key(request.uri().path());
     let amend = request.extensions().get::<RequestAmendment>().cloned();
@@ -85,7 +86,8 @@ pub(crate) fn amend(request: &mut HttpRequest) -> http::Result<bool> {
     Ok(true)
 }
 
-/// Adds the headers that `object_store` requires of an object to an arbitrary response.
+/// Makes an arbitrary response look like an object download, by adding the headers that `object_store`
+/// requires.
 pub(crate) async fn as_object(response: HttpResponse) -> Result<HttpResponse, HttpError> {
     let (mut head, body) = response.into_parts();
     let body = body.bytes().await?;

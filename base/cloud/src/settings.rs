@@ -31,7 +31,7 @@ pub struct Settings {
     /// transferred for half of this time
     #[arg(long = "cloud-timeout", id = "cloud_timeout", value_name = "TIME", default_value = "60s", value_parser = timeout)]
     pub timeout: Duration,
-    /// Without keys in the environment, use the role or the managed identity of this machine
+    /// Use this machine's role or managed identity if the environment has no keys
     #[arg(long = "cloud-identity", id = "cloud_identity")]
     pub identity: bool,
     /// Send unsigned requests, for public buckets

@@ -30,8 +30,8 @@ use crate::{Error, ErrorKind, description, listing};
 /// Size of the chunks in which a request body is passed to the connection. Each chunk that the connection
 /// accepts counts as progress.
 const PIECE_BYTES: usize = 64 << 10;
-/// Number of consecutive rejections after which optional headers are no longer sent. A single rejection may
-/// just be caused by the characters in one tag.
+/// After this many consecutive rejections, optional headers (tags and non-ASCII values) are no longer sent. A
+/// single rejection may just be caused by the characters in one tag.
 const HEADER_REFUSALS_MAX: u32 = 4;
 /// Connect timeout. It leaves time for a handshake that is queued behind uploads on a saturated link.
 const CONNECT_MAX: Duration = Duration::from_secs(15);
@@ -42,7 +42,8 @@ pub(crate) struct Connector {
     pub timeout: Duration,
     /// The only certificate authorities to trust, or `None` to trust the system's.
     pub issuers: Option<Vec<reqwest::Certificate>>,
-    /// Signs amended requests. Set once `object_store` has chosen its credentials.
+    /// Signs requests again after the transport has modified them. Set once `object_store` has chosen its
+    /// credentials.
     pub signer: Arc<OnceLock<CloudRequestSigner>>,
 }
 
@@ -177,7 +178,7 @@ impl CloudTransport {
         let deadline = Instant::now() + self.timeout;
         while was_slow && is_temporary_failure(&outcome) && Instant::now() < deadline {
             sleep(PAUSE_MAX).await;
-            // Signatures expire.
+            // Sign the request again before the retry, because its signature may have expired.
             self.sign_again(request).await?;
             outcome = self.attempt(request, &last_sent).await;
         }
@@ -217,17 +218,16 @@ fn is_temporary_failure(outcome: &Result<HttpResponse, HttpError>) -> bool {
 }
 
 /// Returns whether the server decompressed the object. Google decompresses an object that is stored with gzip
-/// unless the request accepts gzip, and the response then has neither range nor length. Requests do not
-/// accept gzip from the start, because other servers would then compress objects that they store
-/// uncompressed.
+/// unless the request accepts gzip, and the response then has neither range nor length. The first attempt
+/// does not accept gzip, because other servers would then compress objects that they store uncompressed.
 fn is_decompressed(request: &HttpRequest, response: &HttpResponse) -> bool {
     let lacks_length = request.method() == Method::HEAD && !response.headers().contains_key(CONTENT_LENGTH);
     response.status() == StatusCode::OK && (lacks_length || request.headers().contains_key(RANGE))
 }
 
 fn watched(body: HttpRequestBody, last_sent: LastSent) -> reqwest::Body {
-    // Pass a contiguous body on unchanged. Only object contents come in another form, and `object_store` sets
-    // their length header.
+    // Pass a contiguous body on unchanged. Only object contents are split into several buffers, and
+    // `object_store` sets their length header.
     if let Some(short) = body.as_bytes() {
         return short.clone().into();
     }

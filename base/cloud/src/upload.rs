@@ -187,7 +187,8 @@ impl Upload {
     }
 }
 
-/// Aborts an unfinished multipart upload, because cloud providers charge for its parts until then.
+/// Aborts an unfinished multipart upload, because cloud providers charge for the uploaded parts until the
+/// upload is aborted.
 impl Drop for Upload {
     fn drop(&mut self) {
         if let (Some(mut multipart), Ok(runtime)) =

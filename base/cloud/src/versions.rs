@@ -56,7 +56,7 @@ struct Expiration {
     newer_noncurrent_versions: u64,
 }
 
-/// A page of versions, from any provider.
+/// One page of a listing of object versions, from any cloud provider.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 struct VersionsPage {

@@ -15,14 +15,14 @@ const BYTES_PER_SECOND_MIN: f64 = 512.0 * 1024.0;
 #[derive(Debug)]
 pub(crate) struct UploadWindow {
     load: Mutex<UploadLoad>,
-    /// Keeps waiting uploads in FIFO order. Only the holder of this lock waits for `ended`.
+    /// Keeps waiting uploads in FIFO order. Only the holder of this lock waits for the `ended` notification.
     queue: tokio::sync::Mutex<()>,
     ended: Notify,
 }
 
 #[derive(Debug)]
 struct UploadLoad {
-    /// The time within which a full window of bytes should be uploaded.
+    /// Target time for uploading the maximum number of bytes that may be in flight (the window).
     horizon: Duration,
     in_flight: u64,
     /// Number of bytes uploaded as of `counted_at`. The count decays exponentially, with `horizon` as its
@@ -51,8 +51,8 @@ impl UploadLoad {
         has_room
     }
 
-    /// Records a completed upload. If it took longer than `horizon`, only the share of its bytes within
-    /// `horizon` counts.
+    /// Records a completed upload. If it took longer than `horizon`, its bytes are prorated to the last
+    /// `horizon` of that time.
     fn count_arrived(&mut self, bytes: u64, began: Instant, now: Instant) {
         let share = self.horizon.div_duration_f64(now - began).min(1.0);
         self.arrived = self.arrived_recently(now) + bytes as f64 * share;

@@ -8,7 +8,7 @@ use eggs_proto::Time;
 
 use crate::event::Event;
 
-/// An effect of an [`AnyMachine`].
+/// A type-erased side effect of a command, returned by an [`AnyMachine`].
 pub(crate) type AnyEffect = Box<dyn Any + Send>;
 
 /// A type-erased state machine.

@@ -1,4 +1,5 @@
-//! The event loop of the consensus thread: receives input, runs a turn, and sends messages and replies.
+//! The event loop of the consensus thread: receives input, runs one iteration (turn) of all raft groups, and
+//! sends messages and replies.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, mpsc};
@@ -38,17 +39,17 @@ mod reads;
 mod requests;
 mod writes;
 
-/// Maximum size of a run of commands that is applied inline. Longer runs go to a worker. A run of this size
-/// takes about half a millisecond, ten times the round trip to a worker.
+/// Maximum size of a sequence of commands that is applied on the consensus thread. Longer sequences go to a
+/// worker. Applying this many bytes takes about half a millisecond, ten times the round trip to a worker.
 const SHORT_RUN_BYTES: u64 = 8 << 10;
-/// Maximum bytes of peer messages that are received before a turn. Together with the proposed commands they
-/// become one log write, which raft-engine limits to less than 2 GiB.
+/// Maximum bytes of peer messages that one event loop iteration processes. Together with the proposed
+/// commands they become one log write, which raft-engine limits to less than 2 GiB.
 const BYTES_PER_TURN: usize = 64 << 20;
 /// Interval for polling whether a snapshot received from another store has been installed.
 const INSTALL_PAUSE: Duration = Duration::from_millis(5);
 /// Maximum time that a shutdown waits for other stores to take over the groups that this store leads.
 const HAND_OVER_MAX: Duration = Duration::from_millis(1000);
-/// Time between updates of the metrics that are not updated as they change.
+/// Interval between updates of the gauges that are sampled periodically instead of on every change.
 const GAUGES_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Passes an event on to the service.
@@ -70,7 +71,7 @@ struct PendingProposal {
     is_bulk: bool,
 }
 
-/// A turn that has begun, and whose log write is the next step.
+/// An event loop iteration (turn) whose first half has run, and whose log write is the next step.
 pub(crate) struct HalfTurn {
     begun: BegunTurn,
     started: Instant,
@@ -159,15 +160,17 @@ impl EventLoop {
         }
     }
 
-    /// Applies the roles that the groups acquired while they were being opened.
+    /// Records and reports the raft role (leader or follower) that each group acquired while it was being
+    /// opened.
     pub(crate) fn begin(&mut self, roles: Vec<(GroupId, Role)>) {
         for (group, role) in roles {
             self.role(group, role);
         }
     }
 
-    /// Waits until there is work to do. Meanwhile, callers may run reads on their own threads
-    /// ([`IdleState`]). Returns `None` only if another thread has taken the state, which never happens.
+    /// Waits until there is work to do. Meanwhile, the event loop's state is parked in [`IdleState`], so that
+    /// callers can run reads on their own threads. Returns `None` only if another thread has removed the
+    /// parked state, which never happens.
     pub(crate) fn wait(
         mut self: Box<Self>,
         idle: &IdleState,
@@ -183,7 +186,8 @@ impl EventLoop {
         Some((event_loop, notices))
     }
 
-    /// Processes incoming notices, messages and requests, and begins a turn if there is work to do.
+    /// Processes incoming notifications, peer messages and client requests, and begins an iteration (turn) of
+    /// the raft groups if there is work to do.
     pub(crate) fn begin_work(&mut self, notices: InboxNotices) -> Result<Option<HalfTurn>, GroupError> {
         self.replicas.log().ensure_not_full().map_err(store_error)?;
         self.wants_rebuild = self.space.check(&mut self.replicas, self.name, self.uptime.elapsed());
@@ -198,8 +202,8 @@ impl EventLoop {
         (busy || self.replicas.has_work()).then(|| self.begin_turn()).transpose()
     }
 
-    /// Writes the turn's entries to the log. Meanwhile, callers may run reads, as during a
-    /// [wait](EventLoop::wait).
+    /// Writes the entries of the current event loop iteration to the log. Meanwhile, callers may run reads,
+    /// as during a [wait](EventLoop::wait).
     pub(crate) fn write_log(self: Box<Self>, turn: &mut HalfTurn, idle: &IdleState) -> Option<Box<Self>> {
         if !turn.begun.has_writes() {
             return Some(self);
@@ -211,7 +215,8 @@ impl EventLoop {
         idle.take()
     }
 
-    /// Ends the turn, if one was begun, and does the housekeeping that follows it.
+    /// Completes the current iteration (turn) of the raft groups, if one was begun, and does the housekeeping
+    /// that follows it.
     pub(crate) fn end_work(&mut self, turn: Option<HalfTurn>) -> Result<EventLoopAction, GroupError> {
         turn.map_or(Ok(()), |turn| self.end_turn(turn))?;
         self.replicas.state_mut().work(Instant::now()).map_err(store_error)?;
@@ -310,7 +315,7 @@ impl EventLoop {
     }
 
     /// Returns the latest time at which the thread must wake up, or `None` to sleep until a request arrives.
-    /// An idle store must not wake up by itself.
+    /// An idle store must not wake up just to poll for work.
     fn wait_until(&mut self) -> Option<Instant> {
         if self.has_work() {
             return Some(Instant::now());
@@ -401,8 +406,8 @@ impl EventLoop {
         self.start_jobs()?;
         let answers = early.answers.len();
         self.catch_up(&early.answers)?;
-        // These replies need not wait for this turn's log write, because their commands were committed before
-        // it.
+        // These replies need not wait for this iteration's log write, because their commands were committed
+        // earlier.
         self.deliver(early);
         Ok(HalfTurn { begun, started, now, answers })
     }
@@ -425,9 +430,9 @@ impl EventLoop {
         self.answer_log_reads()
     }
 
-    /// Delivers the results of one half of a turn. Role changes come first and suppress the group's effects:
-    /// a new leader derives its pending work from the state, and a store that is no longer the leader has
-    /// nothing to do.
+    /// Delivers the results of one half of an event loop iteration. Role changes are delivered first. If a
+    /// group's role has changed, the side effects of its commands are dropped: a new leader derives its
+    /// pending work from the state, and a store that is no longer the leader has nothing to do.
     fn deliver(&mut self, turn: Turn<AnyEffect>) {
         let changed: BTreeSet<GroupId> = turn.roles.iter().map(|&(group, _)| group).collect();
         for (group, role) in turn.roles {
@@ -455,9 +460,9 @@ impl EventLoop {
             Role::Follower { .. } | Role::Removed => self.led.remove(&group),
         };
         self.patience.note_role(role);
-        // A state that comes from a snapshot, or from reopening the store, produced no replies that would
-        // have advanced the clock. Advance it now, because no reply may have an earlier time than the state
-        // it shows (BK-1). If the clock row cannot be read, the next command fails.
+        // Advance the store's clock to the group's clock, because no reply may have an earlier time than the
+        // state it shows (BK-1). If the state comes from a snapshot or from reopening the store, no command
+        // replies have advanced the clock yet. If the group's clock cannot be read, the next command fails.
         if let Some(Ok(time)) = self.replicas.local_view(group).map(group::clock) {
             self.shared.clock.raise(time);
         }
@@ -470,9 +475,9 @@ impl EventLoop {
         (self.on_event)(Event::Role(group, role));
     }
 
-    /// Advances the store's clock to the clocks of the groups in `answers`. A command's time can be later
-    /// than the clock was when it was proposed, because earlier commands in the turn consumed timestamps too.
-    /// A reply must not carry an earlier time than its command.
+    /// Advances the store's clock to the clocks of the groups in `answers`, because a reply must not carry an
+    /// earlier time than its command. A command's time can be later than the store's clock was when the
+    /// command was proposed, because earlier commands in the same iteration consumed timestamps too.
     fn catch_up(&self, answers: &[Answer<AnyEffect>]) -> Result<(), GroupError> {
         for run in answers.chunk_by(|a, b| a.group == b.group) {
             let group = run[0].group;

@@ -39,11 +39,12 @@ impl fmt::Debug for Handle {
 impl Handle {
     /// Replicates a command and returns the state machine's reply.
     ///
-    /// `prepare` builds the command and makes any choices that it needs. It runs in a turn of the leader, on
-    /// the state just before the proposal. Writes to other groups may be prepared concurrently. If `prepare`
-    /// returns `Err(bytes)`, the result is `Refused` with these bytes, and nothing is logged. A retry with
-    /// the same (session, sequence) gets the first attempt's reply without being prepared again. While the
-    /// first attempt is still in flight, a retry that would be `Refused` gets `Busy` instead.
+    /// `prepare` builds the command and makes any choices that the command needs. `prepare` runs in the
+    /// leader's event loop, on the state just before the proposal. Writes to other groups may be prepared
+    /// concurrently. If `prepare` returns `Err(bytes)`, the result is `Refused` with these bytes, and nothing
+    /// is logged. A retry with the same (session, sequence) gets the first attempt's reply without being
+    /// prepared again. While the first attempt is still in flight, a retry that would be `Refused` gets
+    /// `Busy` instead.
     pub async fn write(
         &self,
         group: GroupId,
@@ -94,15 +95,15 @@ impl Handle {
         answered.await.unwrap_or(Err(ConsensusError::Stopped))
     }
 
-    /// Runs `read` in a turn, possibly concurrently with other reads, and ordered before any writes that have
-    /// not been answered yet. Everything that it reads through [`Views::get`] is linearizable, across all
-    /// groups that it accesses.
+    /// Runs `read` in the event loop, possibly concurrently with other reads, and ordered before any writes
+    /// that have not been answered yet. Everything that it reads through [`Views::get`] is linearizable,
+    /// across all groups that it accesses.
     ///
     /// First, `groups` are confirmed: this store leads them (otherwise the error is `NotLeader`), and their
     /// state is at least as recent as this call. If `read` accesses other groups that this store leads, those
-    /// are confirmed too and `read` runs again. It must therefore be repeatable, and only its last run
-    /// counts. Groups without other voters, and groups under a lease, need no confirmation, so `read` runs
-    /// only once.
+    /// are confirmed too and `read` runs again. `read` must therefore be repeatable, and only its last run
+    /// counts. Groups without other voters, and groups under a read lease, need no confirmation, so `read`
+    /// runs only once.
     pub async fn read<R: Send + 'static>(
         &self,
         groups: Vec<GroupId>,
@@ -133,8 +134,9 @@ impl Handle {
         answered.await.unwrap_or(Err(ConsensusError::Stopped))
     }
 
-    /// Like [`Handle::read_briefly`], for a `read` that only [keeps](Views::keep) a view of a group. Does not
-    /// give that group priority during startup.
+    /// Like [`Handle::read_briefly`], for a `read` that only [takes](Views::keep) a snapshot of a group's
+    /// state for later use. Unlike other reads, this one does not make the group start sooner while the store
+    /// is starting.
     pub async fn read_to_keep<R: Send + 'static>(
         &self,
         group: GroupId,
@@ -147,7 +149,7 @@ impl Handle {
     }
 
     /// Reads the logs of the groups that this store leads, or a snapshot. `group` must be the first group in
-    /// `op`. The caller must have [observed](Handle::observe) `op.cut`.
+    /// `op`. The caller must have [advanced the clock](Handle::observe) to the backup's instant, `op.cut`.
     pub async fn read_log(
         &self,
         group: GroupId,
@@ -193,13 +195,14 @@ impl Handle {
         self.space.is_full()
     }
 
-    /// Begins a snapshot of a group, whether or not its log has outgrown the last one.
+    /// Begins a snapshot of a group, even if its log is still short compared with the last snapshot.
     pub fn snapshot(&self, group: GroupId) -> Result<(), ConsensusError> {
         self.send_request(InboxRequest::Snapshot(group))
     }
 
-    /// Applies a cluster map: learns addresses and leaders, creates the groups that this store should found,
-    /// and sets the wanted members of the groups that it leads. Cheap if the map has not changed.
+    /// Applies a cluster map: learns addresses and leaders, creates the groups of which this store is an
+    /// initial voter, and sets the desired members of the groups that it leads. Cheap if the map has not
+    /// changed.
     #[expect(
         clippy::needless_pass_by_value,
         reason = "maps are handed on; nobody needs to know whether it is kept"
@@ -219,7 +222,7 @@ impl Handle {
         self.shared.add_addresses(addresses);
     }
 
-    /// Reports the addresses at which other stores were discovered by querying them.
+    /// Records the addresses at which other stores were discovered by querying them.
     pub fn found_at(&self, found: Vec<(StoreId, String)>) {
         self.shared.found_at(found);
     }
@@ -298,16 +301,16 @@ impl Handle {
         with(&mut self.shared.clock.read())
     }
 
-    /// Returns the date against which deadlines are currently checked, or `None` if it equals the current
-    /// instant.
+    /// Returns the calendar date against which deadlines are currently checked, or `None` if that date equals
+    /// the hybrid clock's current timestamp.
     pub fn deadline_date(&self) -> Option<Date> {
         let mut clock = self.shared.clock.read();
         let now = clock.now();
         clock.deadline_date(now)
     }
 
-    /// Returns the date against which lock expiry is currently checked, or `None` if it equals the current
-    /// instant.
+    /// Returns the calendar date against which lock expiry is currently checked, or `None` if that date
+    /// equals the hybrid clock's current timestamp.
     pub fn lock_date(&self) -> Option<Date> {
         let mut clock = self.shared.clock.read();
         let now = clock.now();
@@ -337,7 +340,8 @@ impl Handle {
     /// Runs a read on the calling thread if the consensus thread is idle or is writing its log. Otherwise
     /// sends the read to the consensus thread.
     fn read_inline_or_send(&self, read: InboxRequest) -> Result<(), ConsensusError> {
-        // Do not take the state if the consensus thread has been woken, because it is about to need it.
+        // Do not borrow the event loop's state if the consensus thread has been woken, because that thread is
+        // about to need the state.
         if !self.shared.inbox.is_state_free() {
             return self.send_request(read);
         }

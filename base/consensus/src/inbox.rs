@@ -1,4 +1,5 @@
-//! The inbox of the consensus thread. It is bounded, and is drained at most once per turn.
+//! The inbox of the consensus thread. The inbox is bounded, and is drained at most once per event loop
+//! iteration.
 //!
 //! Messages from peers are kept separate from client requests, so that heartbeats do not wait behind
 //! requests. Peer messages are bounded where their streams are read ([`transport`](crate::transport)): a
@@ -47,7 +48,7 @@ struct InboxState {
     asleep: bool,
     /// When the sleeping thread will wake up by itself, if ever.
     until: Option<Instant>,
-    /// Whether the thread is writing the log, and so does not need its state.
+    /// Whether the consensus thread is writing the log, so that callers may borrow its state to run reads.
     is_lending: bool,
     requests: VecDeque<InboxRequest>,
     notices: InboxNotices,
@@ -134,8 +135,8 @@ impl Inbox {
         waiting.asleep || waiting.is_lending
     }
 
-    /// Runs `work`, which does not need the thread's state, and marks the state as available to callers
-    /// meanwhile.
+    /// Runs `work`, which does not need the consensus thread's state. Meanwhile, callers may borrow that
+    /// state to run reads.
     pub(crate) fn while_lent(&self, work: impl FnOnce()) {
         self.waiting.lock().is_lending = true;
         work();

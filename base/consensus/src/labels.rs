@@ -1,4 +1,5 @@
-//! The labels that the metrics of a store have in common, and the metrics that change with every turn.
+//! The labels that the metrics of a store have in common, and the metrics that change with every event loop
+//! iteration.
 
 use std::slice::Iter;
 use std::sync::Arc;
@@ -33,8 +34,8 @@ impl StoreLabels {
     }
 }
 
-/// Handles for the metrics that every turn updates. They are looked up only once, because each lookup copies
-/// and hashes the labels. The recorder must therefore be installed first.
+/// Handles for the metrics that every event loop iteration updates. They are looked up only once, because
+/// each lookup copies and hashes the labels. The metrics recorder must therefore be installed first.
 #[derive(Debug)]
 pub(crate) struct TurnMetrics {
     pub(crate) turns: Counter,

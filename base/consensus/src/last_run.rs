@@ -213,8 +213,8 @@ pub(crate) mod tests {
             let file = File::open(path).unwrap();
             let before = read_from_disks();
             let read = preadv2(&file, &mut [IoSliceMut::new(&mut [0])], 0, ReadWriteFlags::NOWAIT);
-            // The probe itself makes the kernel read the file, and a fast disk can finish in time for it. So
-            // also check whether the disk was read.
+            // The non-blocking read itself makes the kernel fetch the file, and a fast disk can finish in
+            // time for that read to succeed. So also check whether the disk was read.
             (read, read_from_disks() != before)
         };
         // Warm up first, because on the first call the probing code itself may be paged in from the disk.

@@ -1,5 +1,5 @@
-//! Stores the raft logs in raft-engine. All writes of a turn share one fdatasync, and go into one or more
-//! records ([`ahead`]).
+//! Stores the raft logs in raft-engine. All writes of an event loop iteration share one fdatasync, and go
+//! into one or more records ([`ahead`]).
 //!
 //! The last record carries the write's sequence number in a dedicated region, so that a log that has lost its
 //! end is detected ([`written`]).
@@ -44,17 +44,19 @@ pub(crate) mod written;
 /// instead.
 const LIMIT_BYTES: u64 = 256 << 20;
 const LIMIT_SHARE: u64 = 32;
-/// Number of files in a log that is at its size limit, unless their last writes make the files larger. Space
-/// is reclaimed in whole files.
+/// Number of files that make up a log at its size limit. There are fewer if the last write to each file makes
+/// it exceed its target size. Space is reclaimed in whole files.
 const FILES: u64 = 8;
 /// Key of the raft hard state. This key and the next three are stored in each group's region.
 const HARD_STATE: &[u8] = b"hard";
 /// Key of the group's initial voters. The value is a list of store ids, 8 bytes each, little-endian.
 const FOUNDING: &[u8] = b"founding";
 const REMOVED: &[u8] = b"removed";
-/// Key of the group's floor. The value is a term and an index, 8 bytes each, little-endian.
+/// Key of the log position that the replica must reach before it may vote (its floor). The value is a term
+/// and an index, 8 bytes each, little-endian.
 const FLOOR: &[u8] = b"floor";
-/// The region that stores the write sequence number. It belongs to no group: their region ids are far lower.
+/// The raft-engine region that stores the write sequence number. The region belongs to no group: the groups'
+/// region ids are far lower.
 const WRITES: u64 = 1 << 32;
 /// Key in the `WRITES` region. The value is the sequence number of the last write, 8 bytes, little-endian.
 const SEQUENCE: &[u8] = b"sequence";
@@ -116,10 +118,11 @@ impl LogFiles {
             // raft-engine counts files, not their actual bytes. So the threshold is low, and the caller of
             // `purge` decides when to purge.
             purge_threshold: ReadableSize(limit / FILES),
-            // A torn last record was never acknowledged.
+            // Tolerate a torn last record, because its write was never acknowledged.
             recovery_mode: RecoveryMode::TolerateTailCorruption,
             recovery_threads: 2,
-            // Recycling would leave gaps between the files, and a loss could not be distinguished from them.
+            // Recycling log files would leave gaps in the file numbers, which could not be distinguished from
+            // a lost file.
             enable_log_recycle: false,
             ..Config::default()
         };
@@ -154,14 +157,14 @@ impl LogFiles {
         })
     }
 
-    /// Removes stale files that earlier versions left behind. Call this only after everything that is opened
-    /// with the log has been found to be consistent with it.
+    /// Removes obsolete log files that earlier versions left behind. Call this only after everything that is
+    /// opened with the log has been found to be consistent with the log.
     pub(crate) fn remove_stale(&self) -> Result<(), StorageError> {
         if self.stale.is_empty() {
             return Ok(());
         }
-        // A crash partway through leaves a gap, so the mark keeps allowing gaps until all stale files are
-        // deleted.
+        // A crash partway through leaves a gap in the file numbers, so the `log.written` file keeps allowing
+        // gaps until all obsolete files are deleted.
         let removed = self.stale.iter().try_for_each(|path| match fs::remove_file(path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
@@ -178,7 +181,8 @@ impl LogFiles {
         self.written_bytes.load(Ordering::Relaxed)
     }
 
-    /// Returns the total size of the append files, and the total size of all log files.
+    /// Returns the total size of the log files to which raft-engine appends new entries, and the total size
+    /// of all log files, including those with rewritten entries.
     pub(crate) fn bytes(&self) -> (u64, u64) {
         fs::read_dir(&self.log).into_iter().flatten().flatten().fold((0, 0), |(appended, all), file| {
             let bytes = file.metadata().map_or(0, |metadata| metadata.len());
@@ -194,8 +198,8 @@ impl LogFiles {
         self.ensure_not_full()?;
         if all {
             let (manager, (_, last)) = (self.engine.purge_manager(), self.engine.file_span(LogQueue::Append));
-            // The first step starts a new file. No write may be in progress, because its entries would be
-            // missed.
+            // The first step of the rewrite starts a new log file. No write may be in progress, because the
+            // rewrite would miss its entries.
             let written = self.written.lock();
             self.catch_engine_panic(|| manager.must_rewrite_append_queue(None, Some(1)))?;
             drop(written);
@@ -210,7 +214,8 @@ impl LogFiles {
             // other groups once it has reported them nine times.
             self.engine.purge_expired_files().map_err(|error| self.write_failed(error))?;
         }
-        // Only this function changes `end.moved`, so the lock need not be held while the files are read.
+        // Only this function changes the recorded end of the rewrite files (`end.moved`), so the lock need
+        // not be held while the files are read.
         let before = self.written.lock().mark().end.moved;
         let moved = check::moved(&self.log, before).map_err(|error| self.io_failed(&error))?;
         if moved != before {
@@ -218,8 +223,8 @@ impl LogFiles {
             let mark = written.mark();
             let saved = written.save(LogMark { end: End { moved, ..mark.end }, ..mark });
             drop(written);
-            // Sync the mark, because after a power loss only the mark shows whether the rewritten entries are
-            // missing. Log writes do not wait for this sync.
+            // Sync the `log.written` file, because after a power loss only that file shows whether the
+            // rewritten entries are missing. Log writes do not wait for this sync.
             saved.and_then(|file| file.sync_data()).map_err(|error| self.io_failed(&error))?;
         }
         Ok(())
@@ -289,7 +294,8 @@ fn lost(log: &Path, error: &StorageError) -> ConsensusError {
     ConsensusError::Damaged(format!("log in {}: {error}", log.display()))
 }
 
-/// Fails with `Damaged` if the `stale` files mention a region that is missing from the log.
+/// Fails with `Damaged` if the obsolete (`stale`) log files mention a raft-engine region that is missing from
+/// the rest of the log.
 fn no_group_is_lost(log: &Path, regions: &[u64], stale: &[PathBuf]) -> Result<(), ConsensusError> {
     match log_loss::lost_group(check::regions(stale), regions) {
         None => Ok(()),

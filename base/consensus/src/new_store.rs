@@ -21,8 +21,8 @@ use crate::open::{Options, failed};
 use crate::snapshot_files::SnapshotFiles;
 use crate::space::StoreSpace;
 
-/// The index and term of every snapshot. Both are higher than in a newly founded group, so that no reader
-/// mistakes the log for the group's whole history.
+/// The log index and term of every snapshot in a new store. Both are higher than in a newly created group, so
+/// that no backup reader mistakes the log for the group's whole history.
 const INDEX: u64 = 2;
 const TERM: u64 = 2;
 

@@ -30,7 +30,8 @@ use crate::workers::{self, Wake};
 const SMALL_STORE_BYTES: u64 = 64 << 20;
 /// Interval at which startup polls the workers while it waits for them.
 const WORKERS_PAUSE: Duration = Duration::from_micros(500);
-/// Name of the marker file that [`suspect`] creates.
+/// Name of the marker file that [`suspect`] creates to make the next start check all groups before it serves
+/// requests.
 const SUSPECT: &str = "state.suspect";
 
 pub(crate) type FileReplicas = Replicas<AnyMachine, LogFiles, SledState, SnapshotFiles>;
@@ -57,7 +58,7 @@ impl GroupTables for FileReplicas {
     }
 }
 
-/// Options for the consensus of a store.
+/// Options for running the raft replicas in a metadata daemon's data directory.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// The kind of the store, for the thread's name and the metrics' labels: "shard", "crossdir", "shuckle".
@@ -87,8 +88,8 @@ pub(crate) struct StoreOpener {
 
 impl StoreOpener {
     /// Opens the log and the snapshots. The groups of a small store are ready to serve when this returns,
-    /// while the groups of a large store start during its turns. If `rebuild` is true, the state is removed
-    /// and rebuilt to free disk space.
+    /// while the groups of a large store start later, in the event loop. If `rebuild` is true, the state is
+    /// removed and rebuilt to free disk space.
     pub(crate) fn open(&self, rebuild: bool) -> Result<OpenedReplicas, ConsensusError> {
         let directory = &self.options.directory;
         let space = &self.space;
@@ -113,7 +114,8 @@ impl StoreOpener {
         }
         match &opened {
             Ok(_) => last_run::begin(directory),
-            // The OS rejected an operation but nothing is damaged, so the next start can continue from here.
+            // The OS rejected an operation but nothing is damaged, so the next start can still trust the data
+            // that was written without a sync.
             Err(error) if is_refusal(&error.to_string()) => {}
             Err(_) => last_run::write_failed(directory),
         }
@@ -164,7 +166,7 @@ impl StoreOpener {
     }
 }
 
-/// Runs turns until all groups have started. Returns the roles that they acquired.
+/// Runs event loop iterations until all groups have started. Returns the raft roles that the groups acquired.
 fn start_all(replicas: &mut FileReplicas) -> Result<Vec<(GroupId, Role)>, StorageError> {
     let mut roles = Vec::new();
     while replicas.starting() > 0 || replicas.has_entries() {
@@ -172,7 +174,8 @@ fn start_all(replicas: &mut FileReplicas) -> Result<Vec<(GroupId, Role)>, Storag
         if !replicas.has_work() || replicas.awaits_snapshots() {
             std::thread::sleep(WORKERS_PAUSE);
         }
-        // There are no streams yet, so outgoing messages are discarded. Raft resends lost messages.
+        // There are no connections to other stores yet, so outgoing messages are discarded. Raft resends lost
+        // messages.
         let turn = replicas.turn(Now { wall: wall(), ..Now::default() }, &mut |_, _| {})?;
         roles.extend(turn.roles);
     }

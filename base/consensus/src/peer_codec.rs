@@ -10,7 +10,7 @@ use eggs_machine::hash::StateHash;
 use eggs_proto::{StoreId, pb};
 use protobuf::Message as _;
 
-/// Maximum accepted size of a snapshot piece. Real pieces have at most 256 KiB, so anything longer than this
+/// Maximum accepted size of a snapshot chunk. Real chunks have at most 256 KiB, so anything longer than this
 /// is malformed.
 const PIECE_BYTES_MAX: usize = 1 << 20;
 

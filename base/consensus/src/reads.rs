@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 use crate::error::ConsensusError;
 use crate::views::Views;
 
-/// Maximum number of reads that wait for confirmation. Further reads get `Busy`.
+/// Maximum number of reads that wait for leadership confirmation. Further reads get `Busy`.
 pub(crate) const READS_MAX: usize = 16_384;
 
 /// A read, and the caller that waits for its answer.
@@ -15,7 +15,7 @@ pub(crate) trait ReplicaRead: Send {
     fn run(&mut self, views: &Views<'_>, now: Time);
     /// Returns whether the caller is still waiting for the result.
     fn is_awaited(&self) -> bool;
-    /// Sends the caller the result of the last run, or the error.
+    /// Sends the caller the result of the read's last execution, or the error.
     fn finish(self: Box<Self>, result: Result<(), ConsensusError>);
 }
 

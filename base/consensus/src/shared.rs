@@ -47,7 +47,7 @@ pub(crate) struct SharedStoreState {
     started: Instant,
     /// When a message was last received from each of the other stores.
     last_message_at: Mutex<BTreeMap<StoreId, Instant>>,
-    /// The address that each other store reported in its greeting.
+    /// The address that each other store reported in its connection handshake (greeting).
     greeted: Mutex<BTreeMap<StoreId, String>>,
     leaders: RwLock<KnownLeaders>,
     clock_offset: AtomicI64,
@@ -150,9 +150,10 @@ impl SharedStoreState {
         (last_message_at.elapsed() < STALE_AFTER).then_some(known)
     }
 
-    /// Records the address that a peer reported in its greeting. Only registry replicas use it, because they
-    /// must find each other before a cluster map exists. All other stores send to the address in the map, so
-    /// a copy of a store that the registry has not accepted gets no replies.
+    /// Records the address that a peer reported in its connection handshake (greeting). Only registry
+    /// replicas use that address, because they must find each other before a cluster map exists. All other
+    /// stores send to the address in the map, so a process running on a copy of a store's data directory gets
+    /// no replies unless the registry has accepted it.
     pub(crate) fn greeted_from(&self, store: StoreId, address: &str) {
         if self.can_host.lock()(GroupId::SHUCKLE) {
             self.greeted.lock().insert(store, address.to_owned());
@@ -160,9 +161,10 @@ impl SharedStoreState {
         }
     }
 
-    /// Records the addresses at which stores were discovered. A store's own greeting takes precedence over a
-    /// discovered address, which may belong to a copy of its data directory. A discovered address that
-    /// matches the greeting is accepted, even if a cluster map has since listed an older address.
+    /// Records the addresses at which stores were discovered. The address in a store's own connection
+    /// handshake (greeting) takes precedence over a discovered address, which may belong to a copy of its
+    /// data directory. A discovered address that matches the handshake is accepted, even if a cluster map has
+    /// since listed an older address.
     pub(crate) fn found_at(&self, found: Vec<(StoreId, String)>) {
         let credible: Vec<_> = {
             let greeted = self.greeted.lock();
@@ -258,11 +260,12 @@ impl SharedStoreState {
         }
     }
 
-    /// Returns the stores whose address in this map differs from their address in the previous map.
+    /// Returns the stores whose address in this cluster map differs from their address in the previous map.
     ///
-    /// Unchanged addresses are ignored, because a store that has moved announces its new address in its
-    /// greetings before the registry learns of it. Also, if the registry has had no contact with a store yet,
-    /// that store's address in the first map is older than the address that this store discovered.
+    /// Unchanged addresses are ignored, because they may be out of date: a store that has moved announces its
+    /// new address in its connection handshakes before the registry learns of it. Also, if the registry has
+    /// had no contact with a store yet, that store's address in the first map is older than the address that
+    /// was discovered locally.
     fn moved(&self, stores: &[pb::StoreInfo]) -> Vec<(StoreId, String)> {
         let known = Arc::clone(&self.addresses.borrow());
         let mut followed = self.followed.lock();

@@ -6,9 +6,9 @@
 //! state/pages/          the pages of each group
 //! ```
 //!
-//! A turn only adds changes to memory. Workers check each group after startup ([`check`]), and write its
-//! changes together with its applied row ([`write`]), so a crash leaves the group in a consistent earlier
-//! state. At most one worker operates on a group at a time.
+//! The event loop only adds changes to memory. Workers check each group after startup ([`check`]), and write
+//! its changes together with its applied log position ([`write`]), so a crash leaves the group in a
+//! consistent earlier state. At most one worker operates on a group at a time.
 
 mod cache;
 mod check;
@@ -56,11 +56,11 @@ const CHANGES_SHARE: u64 = 4;
 const CHANGES_BYTES_MAX: u64 = 256 << 20;
 const SLED_SHARE: u64 = 48;
 const SLED_BYTES_MIN: u64 = 1 << 20;
-/// A group is written when its changes take `1 / GROUP_SHARE` of the budget. The more changes a write
-/// includes, the fewer leaves are written twice.
+/// A group's in-memory changes are written to disk when they take `1 / GROUP_SHARE` of the memory budget for
+/// changes. The more changes a write includes, the fewer key ranges (leaves) are written twice.
 const GROUP_SHARE: usize = 8;
-/// Number of unwritten deletions at which a group is written, because a scan must skip all deletions that
-/// precede its first row.
+/// Number of in-memory deletions at which a group's changes are written to disk, because a scan must skip all
+/// deletions that precede its first row.
 const GROUP_DELETIONS_MAX: usize = 512;
 /// Maximum time for which changes stay in memory before they are written.
 const WRITE_AFTER: Duration = Duration::from_secs(5);
@@ -72,11 +72,11 @@ const FULL_PAUSE: Duration = Duration::from_secs(1);
 const FULL_BYTES_MAX: usize = 256 << 20;
 /// Number of rows that take about as long to store as one read takes.
 const ROWS_PER_OPERATION: usize = 12;
-/// Maximum time that a shutdown waits for a view that prevents changes from being written. Unwritten changes
-/// are still in the log.
+/// Maximum time that a shutdown waits for a reader to drop an old view of the rows, which prevents newer
+/// changes from being written. Unwritten changes are still in the log.
 const VIEW_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// Data that all groups of a state share with their workers and readers.
+/// Data that all groups in the state store share with their workers and readers.
 struct SledStateShared {
     space: Arc<StoreSpace>,
     pages: PathBuf,
@@ -119,14 +119,15 @@ pub(crate) struct SledState {
     common: Arc<SledStateShared>,
     databases: Vec<Arc<Database>>,
     groups: BTreeMap<GroupId, SledGroup>,
-    /// An empty table, returned for groups that have not been checked.
+    /// An empty table, returned for groups whose stored rows have not been verified since startup.
     empty_view: GroupView,
-    /// For each group that has not been checked yet, the numbers of the page files left by the previous run.
+    /// For each group that has not been verified since startup, the numbers of the page files that the
+    /// previous process left.
     files: BTreeMap<GroupId, Vec<u32>>,
     /// Groups with recent changes, ordered by the time of their first change. May still list groups that have
     /// been written since.
     changed: VecDeque<(Instant, GroupId)>,
-    /// Groups to write as soon as possible.
+    /// Groups whose in-memory changes should be written to disk as soon as possible.
     due: VecDeque<GroupId>,
     /// Total size of the changes in memory. `bytes_max` is their budget.
     bytes: usize,
@@ -180,14 +181,15 @@ impl SledState {
         self.common.cache.used() + self.bytes
     }
 
-    /// Returns whether bulk writes to a group should wait. They start waiting before the group is
-    /// [congested](StateStore::is_congested).
+    /// Returns whether a group has so many unwritten changes that its bulk writes should wait. Bulk writes
+    /// start waiting before the group is [congested](StateStore::is_congested).
     pub(crate) fn is_behind(&self, group: GroupId) -> bool {
         self.takes_much_of(group, self.bytes_max / 2)
     }
 
-    /// Returns whether the unwritten changes have reached `budget` and this group has at least its share of
-    /// them. Always false on a full disk: writes must not wait then, since only removals can free space.
+    /// Returns whether the unwritten changes of all groups have reached `budget`, and this group's changes
+    /// take at least an equal share of `budget`. Always false on a full disk: writes must not wait then,
+    /// since only removals can free space.
     fn takes_much_of(&self, group: GroupId, budget: usize) -> bool {
         let has_much =
             || self.groups.get(&group).is_some_and(|group| group.bytes() * self.groups.len() >= budget);
@@ -262,8 +264,8 @@ impl SledState {
                 continue;
             };
             (group.is_busy, group.is_tight) = (true, false);
-            // When a postponed write is retried, the group stays due if it has newer changes, which may
-            // already be due themselves.
+            // A retry of a postponed write does not include newer changes. If the group has any, keep it in
+            // the write queue, because they may already be due too.
             if !is_repeated || group.recent.since.is_none() {
                 self.due.remove(at);
             }
@@ -378,7 +380,8 @@ impl StateStore for SledState {
         let database = &self.databases[usize::from(id.0 % DATABASES)];
         let mut group = SledGroup::new(StoredGroup::new(id, &self.common, database));
         let files = self.files.remove(&id).unwrap_or_default();
-        // A new group is ready at once, so that its replica can answer the message that it is made for.
+        // Treat a group without stored rows as verified at once, so that its new replica can answer the
+        // message that caused its creation.
         if files.is_empty() && database.opens_quickly() {
             database.open()?;
             group.is_checked =

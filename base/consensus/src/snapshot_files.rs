@@ -40,15 +40,15 @@ use crate::workers::{self, Wake};
 type SnapshotPosition = (u64, u64);
 type Helper<R> = JoinHandle<Result<R, StorageError>>;
 
-/// An incoming snapshot counts as freeing space if it is no larger than this, or no larger than the snapshot
-/// that it replaces.
+/// An incoming snapshot may use the disk space that is reserved for freeing space if the snapshot is no
+/// larger than this, or no larger than the snapshot that it replaces.
 const SMALL_BYTES: u64 = 1 << 20;
 
 pub(crate) struct SnapshotFiles {
     directory: PathBuf,
     space: Arc<StoreSpace>,
     writing: SnapshotsInProgress,
-    /// The incoming file that is being appended to.
+    /// The file to which the chunks of an incoming snapshot are being appended.
     receiving: Option<(PathBuf, File)>,
     installing: Option<(GroupId, SnapshotPosition, Helper<SnapshotMeta>)>,
 }
@@ -79,8 +79,8 @@ impl SnapshotFiles {
         self
     }
 
-    /// Creates the file for a new snapshot. The snapshot counts as freeing space if its rows total at most
-    /// `freeing_bytes`.
+    /// Creates the file for a new snapshot. If the snapshot's rows total at most `freeing_bytes`, it frees
+    /// more space than it takes, and so may use the reserved disk space.
     pub(crate) fn writer(&self, group: GroupId, freeing_bytes: u64) -> Result<SnapshotWriter, StorageError> {
         SnapshotWriter::create(&self.directory, &self.space, group, freeing_bytes)
     }
@@ -139,8 +139,8 @@ impl SnapshotFiles {
 }
 
 impl Drop for SnapshotFiles {
-    /// Waits for a running installation, so that no thread moves a snapshot into place after the directory
-    /// has been reopened.
+    /// Waits for a received snapshot that is being installed, so that no thread renames a snapshot into place
+    /// after the directory has been reopened.
     fn drop(&mut self) {
         let _ = self.installing.take().map(|(.., installing)| joined(installing));
     }
@@ -261,8 +261,8 @@ impl SnapshotStore for SnapshotFiles {
             self.receiving = None;
             self.remove_incoming(group, None)?;
         }
-        // An incoming snapshot may count as freeing space, because a lagging replica can learn of removals
-        // only from a snapshot.
+        // An incoming snapshot may use the disk space that is reserved for freeing space, because a lagging
+        // replica can learn of deletions only from a snapshot.
         let more = bytes.len() as u64;
         let replaced = bytes_below(&self.path(group)).max(SMALL_BYTES);
         if !self.space.check().has_room(more, offset.saturating_add(more) <= replaced) {
@@ -281,7 +281,7 @@ impl SnapshotStore for SnapshotFiles {
             return Err(out_of_order_piece());
         }
         if let Err(error) = file.write_all(bytes) {
-            // Do not leave a partly written piece behind, for example when the disk is full.
+            // Do not leave a partly written chunk of the snapshot behind, for example when the disk is full.
             let _ = file.set_len(offset);
             return Err(io_error(error));
         }
@@ -303,8 +303,8 @@ impl SnapshotStore for SnapshotFiles {
                 if (of, of_at) == (group, at) {
                     return installed.map(Some);
                 }
-                // The caller that is waiting for that other snapshot will find it installed or removed when
-                // it polls again.
+                // The installation that just finished belongs to a different snapshot. Its caller will find
+                // that snapshot installed or removed when it polls again.
             }
             None => {}
         }
@@ -333,7 +333,7 @@ impl SnapshotStore for SnapshotFiles {
     }
 }
 
-/// Returns the error for a snapshot piece that arrives out of order. The data received so far can be fetched
+/// Returns the error for a snapshot chunk that arrives out of order. The data received so far can be fetched
 /// again.
 fn out_of_order_piece() -> StorageError {
     StorageError::of_state("a snapshot piece arrived out of order")

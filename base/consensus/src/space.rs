@@ -23,7 +23,8 @@ use crate::labels::StoreLabels;
 pub(crate) struct StoreSpace {
     pub(crate) directory: PathBuf,
     is_full: AtomicBool,
-    /// Size of the ballast at the last measurement. `stored` is the size of the other files.
+    /// Size of the file that reserves disk space (the ballast) at the last measurement. `stored` is the size
+    /// of the other files.
     held: AtomicU64,
     stored: AtomicU64,
     /// Number of parts of the state in this directory that were found damaged and had to be rebuilt.
@@ -52,7 +53,8 @@ impl StoreSpace {
         metrics::gauge!("eggs_consensus_disk_capacity_bytes", labels.iter()).set(capacity as f64);
     }
 
-    /// Queries the free space, which takes microseconds, and releases the ballast if too little is left.
+    /// Queries the free space, which takes microseconds. If too little is left, releases the reserved space
+    /// (ballast).
     pub(crate) fn check(&self) -> Disk {
         let (free, capacity) = free_and_capacity(&self.directory).unwrap_or((u64::MAX, u64::MAX));
         let free = free.saturating_add(self.held.load(Relaxed));
@@ -63,8 +65,8 @@ impl StoreSpace {
         disk
     }
 
-    /// Measures the total size of the store's files, and resizes the ballast accordingly if there is enough
-    /// free space.
+    /// Measures the total size of the store's files, and resizes the file that reserves space (the ballast)
+    /// accordingly if there is enough free space.
     pub(crate) fn measure(&self) -> Disk {
         let ballast = self.directory.join("ballast");
         self.held.store(bytes_below(&ballast), Relaxed);
@@ -84,11 +86,11 @@ impl StoreSpace {
         disk
     }
 
-    /// Marks the disk as full and releases the ballast, until [`StoreSpace::measure`] finds enough free space
-    /// for it again.
+    /// Marks the disk as full and releases the reserved space (ballast), until [`StoreSpace::measure`] finds
+    /// enough free space to reserve it again.
     pub(crate) fn mark_full(&self) {
         if self.held.swap(0, Relaxed) > 0 {
-            // If the removal fails, the next measurement finds the ballast again.
+            // If the file that reserves space cannot be removed, the next measurement finds it again.
             let _ = fs::remove_file(self.directory.join("ballast"));
         }
         if !self.is_full.swap(true, Relaxed) {

@@ -1,4 +1,5 @@
-//! Reads what a stopped store has of each group, and lets groups continue from that store's copy alone.
+//! Reads the replicas in a stopped metadata daemon's data directory, and lets groups that have lost their
+//! other members continue from those replicas alone.
 
 use std::collections::BTreeSet;
 
@@ -19,18 +20,20 @@ use crate::space::StoreSpace;
 pub struct Alone<'a> {
     /// The members that are permanently lost.
     pub lost: &'a BTreeSet<StoreId>,
-    /// Returns the first command of a group, or `None` if it needs no command.
+    /// Returns the first command that a group runs after its lost members are removed, or `None` if it needs
+    /// no command.
     pub command: fn(GroupId) -> Option<Bytes>,
 }
 
-/// Reads what the store in the directory has of each group. If `alone` is given, every group whose only
-/// remaining copy is on this store continues without the lost members ([`go_on_alone`]). The result describes
-/// the groups as they were before that change.
+/// Reads the membership and log position of each replica in the data directory. If `alone` is given, every
+/// group whose only remaining copy is in this directory continues without the lost members ([`go_on_alone`]).
+/// The result describes the groups as they were before that change.
 ///
 /// # Errors
 /// Fails if the files cannot be read or written, or are damaged. In that case nothing has been changed.
 pub fn survivors(options: &Options, alone: Option<&Alone<'_>>) -> Result<Vec<Survivor>, ConsensusError> {
-    // Use a fresh thread, because a thread must not read more than one log.
+    // Use a fresh thread, because raft-engine's per-thread cache means that a thread must not read more than
+    // one log.
     std::thread::scope(|scope| {
         let reading = scope.spawn(|| read(options, alone));
         reading.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))

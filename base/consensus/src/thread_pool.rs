@@ -1,5 +1,5 @@
-//! A thread pool that spreads the work of a busy turn across the cores while the consensus thread waits
-//! (CS-12).
+//! A thread pool that spreads the work of a busy event loop iteration across the cores while the consensus
+//! thread waits (CS-12).
 
 use std::sync::LazyLock;
 
@@ -9,14 +9,14 @@ use rayon::{ThreadPool, ThreadPoolBuilder};
 /// Minimum number of commands or reads for which the thread pool is used. Fewer take less time than waking
 /// the pool and collecting its results.
 pub(crate) const PARALLEL_OPS_MIN: usize = 32;
-/// Maximum size of the thread pool. More threads would mostly wait for the serial part of a turn, which runs
-/// on the consensus thread.
+/// Maximum size of the thread pool. More threads would mostly wait for the serial part of an event loop
+/// iteration, which runs on the consensus thread.
 const THREADS_MAX: usize = 16;
 
 thread_local! {
-    /// The thread pool, started by the first turn that needs it. Each consensus thread has its own pool,
-    /// because a thread must read only one [log](crate::log_files). `None` if the host has only one core, or
-    /// the threads cannot be spawned.
+    /// The thread pool, started when it is first needed. Each consensus thread has its own pool, because a
+    /// thread must read only one [log](crate::log_files). `None` if the host has only one core, or the
+    /// threads cannot be spawned.
     static POOL: Option<ThreadPool> = {
         let builder = ThreadPoolBuilder::new().num_threads(threads()).thread_name(|_| "meta-pool".to_owned());
         (threads() > 1).then(|| builder.build().ok()).flatten()

@@ -31,7 +31,7 @@ pub(crate) const COMMAND_BYTES_MAX: usize = 16 << 20;
 /// Maximum size of a received batch: the longest entry, plus the entries that raft sends along with it.
 const DECODED_BYTES_MAX: usize = BATCH_BYTES_MAX + COMMAND_BYTES_MAX;
 
-/// Returns the size of a snapshot piece and whether it is the last piece, for the metrics. Returns `None` for
+/// Returns the size of a snapshot chunk and whether it is the last chunk, for the metrics. Returns `None` for
 /// other messages.
 fn snapshot_bytes(message: &PeerMessage) -> Option<(u64, bool)> {
     match message {

@@ -1,5 +1,5 @@
-//! The state that a read can access: all groups if it runs within a turn, or a single kept group if it runs
-//! on a worker, where it blocks nothing else.
+//! The state that a read can access. A read in the event loop can access all groups. A read on a worker,
+//! where it blocks nothing else, can access only a captured view of a single group.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -86,8 +86,8 @@ impl KeptView {
         KeptView { group, view, is_led, is_lacking: Cell::new(false) }
     }
 
-    /// Runs `read` on a worker. Returns `None` if it tried to access another group, in which case it must run
-    /// within a turn instead.
+    /// Runs `read` on a worker. Returns `None` if `read` tried to access another group, in which case it must
+    /// run in the event loop instead.
     pub async fn read<R: Send + 'static>(
         self,
         read: impl FnOnce(&Views<'_>) -> R + Send + 'static,

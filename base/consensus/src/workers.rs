@@ -16,7 +16,7 @@ use tokio::runtime::{Builder, Runtime};
 const BULK_NICENESS: i32 = 5;
 /// Idle time after which a worker thread exits.
 const IDLE_MAX: Duration = Duration::from_secs(3600);
-/// By default, a store uses `1 / HOST_MEMORY_SHARE` of the host's memory. The kernel uses the remaining free
+/// A store uses `1 / HOST_MEMORY_SHARE` of the host's memory by default. The kernel uses the remaining free
 /// memory to cache the store's files.
 const HOST_MEMORY_SHARE: u64 = 8;
 const DEFAULT_MEMORY_MIN: u64 = 128 << 20;
@@ -57,12 +57,12 @@ pub(crate) struct MetaWorkerPool {
     runtime: OnceLock<Result<Runtime, StorageError>>,
 }
 
-/// Applies long runs of commands.
+/// The workers that apply long sequences of commands.
 pub(crate) static APPLY: MetaWorkerPool = MetaWorkerPool::new("meta-apply", 1, BULK_NICENESS);
 /// Runs listings and other long reads, which may wait for the disk.
 pub(crate) static READ: MetaWorkerPool = MetaWorkerPool::new("meta-read", 2, 0);
-/// Checks and writes states, and takes snapshots. Each kind of job has its own concurrency limit, so the
-/// pool's thread limit is rarely reached.
+/// The workers that verify and write the groups' stored rows, and take snapshots. Each kind of job has its
+/// own concurrency limit, so the pool's thread limit is rarely reached.
 pub(crate) static MAINTENANCE: MetaWorkerPool = MetaWorkerPool::new("meta-upkeep", 8, BULK_NICENESS);
 
 impl MetaWorkerPool {

@@ -21,7 +21,7 @@ pub struct CommonArgs {
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
 
-    /// What to log: error, warn, info, debug or trace, or per module as in `info,eggs_shard=debug`
+    /// Log level: error, warn, info, debug or trace, or per module as in `info,eggs_shard=debug`
     #[arg(long, value_name = "FILTER", default_value = USUAL_LEVEL, value_parser = log_filter)]
     pub log: String,
 
@@ -39,8 +39,8 @@ pub struct CommonArgs {
 }
 
 impl CommonArgs {
-    /// Returns the address to register with the cluster. If any of the `shuckles` is on another host, the
-    /// address must be reachable from other hosts.
+    /// Returns the address to register with the cluster. If any of the registry addresses (`shuckles`) is on
+    /// another host, the returned address must be reachable from other hosts.
     ///
     /// # Errors
     /// Fails in the same cases as [`CommonArgs::named`], or if only this host can reach the address. The
@@ -75,7 +75,7 @@ pub struct DataArgs {
     pub data: PathBuf,
 }
 
-/// Settings of daemons that join a cluster through shuckle.
+/// Settings of daemons that join a cluster through the registry (shuckle).
 #[derive(Debug, Clone, Args)]
 pub struct ClusterArgs {
     /// Addresses of all replicas of shuckle, the registry, separated by commas. One address is enough if that
@@ -151,7 +151,7 @@ pub fn host_name(text: &str) -> Result<String, String> {
 /// Returns a human-readable message that says what to write instead.
 pub fn folder(path: PathBuf) -> Result<PathBuf, String> {
     let text = path.to_string_lossy();
-    // A storage class followed by a separator also indicates a list of disks.
+    // A storage class followed by a separator also indicates that the path is really a list of disks.
     let marks = [", ", "; ", ",/", ";/", " /", ":hdd,", ":hdd;", ":hdd ", ":flash,", ":flash;", ":flash "];
     let has_mark = marks.iter().any(|mark| text.to_ascii_lowercase().contains(mark));
     let advice = if has_mark || (path.is_relative() && text.contains([',', ';'])) {

@@ -82,8 +82,9 @@ fn refused_about(caller: &Caller, operation: &str, object: impl FnOnce() -> Stri
     }
 }
 
-/// Logs the outcome of a request about names or files in a closed cluster, if the request was denied or made
-/// changes that only admins may make. `objects` lists the targets that were denied or changed.
+/// Logs the outcome of a request about names or files in a cluster that requires authentication (a closed
+/// cluster), if the request was denied or made changes that only admins may make. `objects` lists the targets
+/// that were denied or changed.
 pub fn answered<T: fmt::Display>(caller: &Caller, operation: &str, objects: &[T], error: Option<&pb::Error>) {
     match (caller, error) {
         (Caller::Anybody, _) => {}
@@ -99,18 +100,19 @@ pub fn is_refusal(error: &pb::Error) -> bool {
     error.code == ShardError::Unauthorized.code()
 }
 
-/// Returns the object for the entry `name` in `directory`.
+/// Returns the audit log's description of the entry `name` in `directory`.
 pub fn entry(directory: u64, name: &[u8]) -> Object {
     Object::Entry { directory, name: name.into() }
 }
 
-/// Returns the object for the relative path with the components `names`, starting in `directory`.
+/// Returns the audit log's description of the relative path with the components `names`, starting in
+/// `directory`.
 pub fn path<N: AsRef<[u8]>>(directory: u64, names: &[N]) -> Object {
     let names: Vec<&[u8]> = names.iter().map(N::as_ref).collect();
     Object::Entry { directory, name: names.join(&b'/').into() }
 }
 
-/// Formats several objects as one line.
+/// Formats the targets of a request as one line for the audit log.
 pub fn all<T: fmt::Display>(objects: &[T]) -> String {
     let named = objects.iter().take(OBJECTS_MAX).map(T::to_string).collect::<Vec<_>>().join(", ");
     match objects.len().saturating_sub(OBJECTS_MAX) {
@@ -119,8 +121,9 @@ pub fn all<T: fmt::Display>(objects: &[T]) -> String {
     }
 }
 
-/// Truncates `text` to the length allowed for a denial. Control characters are kept, because the log escapes
-/// them, so an object is written in the same way in a denial as in a change.
+/// Truncates `text` to the length allowed in the log line of a denied request. Control characters are kept,
+/// because the log escapes them. A request's target is thus written in the same way whether the request was
+/// denied or made a change.
 fn truncate_object(text: &str) -> &str {
     let mut length = 0;
     let end = text.char_indices().find(|(_, character)| {

@@ -17,8 +17,8 @@ pub fn reading() -> ClockReading {
 }
 
 /// A monotonic clock for timers and ages. It starts at the wall clock time and then advances steadily,
-/// regardless of changes to the wall clock. A hybrid logical clock is unsuitable, because it stalls for as
-/// long as another host's clock was ahead.
+/// regardless of changes to the wall clock. A hybrid logical clock is unsuitable: after it sees a time from a
+/// host whose clock is ahead, it stalls until the local clock catches up.
 #[derive(Debug, Clone, Copy)]
 pub struct Stopwatch {
     base: Time,

@@ -214,7 +214,8 @@ fn from_environment(
             (true, Some(text)) => vec![switch(text).ok_or_else(|| {
                 ConfigError::Invalid(format!("environment variable {name}: '{text}' is not true or false"))
             })?],
-            // Commas separate the values of a list, while the value of a single setting may contain one.
+            // Split at commas only for list settings, because the value of any other setting may contain a
+            // comma.
             (false, Some(text)) if matches!(arg.get_action(), ArgAction::Append) => {
                 text.split(',').map(|item| OsString::from(item.trim())).collect()
             }
@@ -263,8 +264,8 @@ fn from_file(
     Ok(())
 }
 
-/// Expands `~/` in a path or a `PATH:CLASS`, since no shell processes the file. A path that exists literally
-/// is left unchanged, because it may contain data.
+/// Expands `~/` in a path or a `PATH:CLASS`, since no shell processes the configuration file. If a path with
+/// a literal `~` exists, it is left unchanged, because it may contain data.
 fn with_home(arg: &Arg, value: OsString, home: Option<OsString>) -> OsString {
     let is_path = arg.get_value_parser().type_id() == ValueParser::path_buf().type_id();
     let has_class = arg.get_value_names().is_some_and(|names| names == ["PATH:CLASS"]);

@@ -15,8 +15,8 @@ use kernel::KernelDeviceInfo;
 /// all containers on one machine.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
-/// The storage behind a directory. Each set holds exactly one name, except on a mergerfs. The default value
-/// stands for unknown storage, which is shared with no other disk.
+/// The drives, file systems and pools behind a directory. Each of these sets holds exactly one name, except
+/// on a mergerfs. The default value stands for unknown storage, which is shared with no other disk.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct BackingStorage {
     /// The contents of [`BOOT_ID`]. The names below are unique only within one boot.
@@ -55,10 +55,10 @@ pub fn of(path: &Path) -> u64 {
     BackingStorage::of(path).device()
 }
 
-/// A disk of this process, as an argument of [`shares`].
+/// One of this process's disks, among which [`shares`] divides the space of the underlying storage.
 #[derive(Debug, Clone)]
 pub struct Tenant {
-    /// The last known storage of the disk.
+    /// The last known drives, file systems and pools behind the disk.
     pub storage: BackingStorage,
     /// Whether the disk is open. A disk that is not open still counts as being on its drive, but gets no
     /// share of the space.
@@ -68,7 +68,8 @@ pub struct Tenant {
 /// One disk's part of the storage that it shares with others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DiskSpaceShare {
-    /// Like [`BackingStorage::device`], but also equal for all disks that a mergerfs connects.
+    /// Identifies the physical device, like [`BackingStorage::device`]. Disks that share a drive through a
+    /// mergerfs all get the same value.
     pub device: u64,
     /// Identifies the pool that provides the free space, in the same way as `device` identifies the device.
     /// The registry uses it to divide that space between processes.
@@ -94,8 +95,9 @@ impl DiskSpaceShare {
     }
 }
 
-/// Returns the share of each disk, in order. The sum of the shares counts no space twice. It is too low if a
-/// mergerfs has both branches that other disks use and branches that they do not use.
+/// Divides the underlying space among the disks that share it, and returns each disk's share, in order. The
+/// sum of the shares counts no space twice. The sum is too low if a mergerfs has both branches that other
+/// disks use and branches that they do not use.
 pub fn shares(tenants: &[Tenant]) -> Vec<DiskSpaceShare> {
     let count = |storage: &BackingStorage, names: fn(&BackingStorage) -> &BTreeSet<String>| {
         let is_sharing =

@@ -36,11 +36,12 @@ const FORMAT_NEW: &str = "FORMAT.new";
 const MAGIC: &str = "eggsfs";
 /// A directory that mkfs creates. It is ignored, so that a new file system counts as empty.
 const LOST_AND_FOUND: &str = "lost+found";
-/// The files of a store: the log, and the files that are useless without it. All names that begin with
-/// [`STATE`] belong to the store too, except for `STATE_ASIDE`.
+/// The files of a metadata store: the log, and the files that are useless without it. All names that begin
+/// with [`STATE`] belong to the store too, except for `STATE_ASIDE`.
 const STORE: [&str; 4] = ["log", "log.written", "written.boot", "snapshots"];
 const STATE: &str = "state";
-/// Name prefix of a state that was moved aside earlier, which does not count as one of the store's files.
+/// Name prefix of a damaged state folder that was moved aside earlier. Such a folder does not count as one of
+/// the store's files.
 const STATE_ASIDE: &str = "state.damaged";
 /// The format version of a new directory, and the oldest version that this build reads. Earlier versions had
 /// no store id.
@@ -132,7 +133,7 @@ impl DataDirectory {
 
     /// Returns a fingerprint that distinguishes this directory from copies of it and survives renames: its
     /// creation time, or else its inode number. Never returns 0, which stands for a store that has not
-    /// reported.
+    /// reported its fingerprint.
     pub fn birthmark(&self) -> u64 {
         let Ok(found) = self.path.metadata() else { return 1 };
         let born = found.created().ok().and_then(|born| born.duration_since(std::time::UNIX_EPOCH).ok());
@@ -159,10 +160,10 @@ impl DataDirectory {
         self.change(FormatFile { version, ..self.format.clone() }).map(|()| true)
     }
 
-    /// Moves all files of the store into a subdirectory, and durably turns this directory into a new store of
-    /// the same cluster. Returns the subdirectory's path. The old id is never used again (DA-6), because a
-    /// voter that has forgotten its promises could let two leaders be elected. No process may have the files
-    /// open.
+    /// Moves all files of the metadata store into a subdirectory, and durably turns this directory into a new
+    /// store of the same cluster. Returns the subdirectory's path. The old store id is never used again
+    /// (DA-6), because a voter that has forgotten its votes could let two leaders be elected. No process may
+    /// have the files open.
     ///
     /// # Errors
     /// Fails if a file cannot be moved or written. The next open or call resumes the move.
@@ -255,8 +256,8 @@ impl Lock {
     }
 }
 
-/// Durably writes a new `FORMAT` to a directory that already has its contents. The directory must not hold a
-/// store, because the store's id would change.
+/// Durably writes a new `FORMAT` file to a directory that already has its contents. The directory must not
+/// contain raft replicas, because the store id that identifies them would change.
 ///
 /// # Errors
 /// Fails if the file cannot be written.

@@ -24,9 +24,10 @@ use crate::secret::{remember_closed, remember_upgraded};
 /// A process's view of who may access its cluster.
 pub struct Gate {
     trust: Trust,
-    /// The key that signs passes.
+    /// The key that signs access tokens (passes).
     key: Key,
-    /// The key that seals tickets.
+    /// The key that signs tickets, which give a user access to objects that do not record their access area,
+    /// such as blocks.
     ticket_key: ticket::Key,
     known: RwLock<CachedAccess>,
     /// Path of the secret file, or `None` if this process did not read the secret from a file.
@@ -39,8 +40,8 @@ pub struct Gate {
 #[derive(Default)]
 struct CachedAccess {
     access: pb::Access,
-    /// The epoch of the list of removed users. `access.epoch` may be newer, because it is also learned from
-    /// passes.
+    /// The access epoch for which the list of removed users is current. `access.epoch` may be newer, because
+    /// it is also learned from access tokens (passes).
     listed: u64,
 }
 
@@ -58,8 +59,8 @@ impl Gate {
         }
     }
 
-    /// Returns the key that seals tickets. Requests from callers with grants also carry this key in their
-    /// extensions.
+    /// Returns the key that signs tickets, which give a user access to objects that do not record their
+    /// access area. Requests from callers with grants also carry this key in their extensions.
     pub fn ticket_key(&self) -> ticket::Key {
         self.ticket_key
     }
@@ -68,8 +69,8 @@ impl Gate {
         &self.trust
     }
 
-    /// Merges the access state reported by a registry replica. The replica may be behind, so a closed cluster
-    /// stays closed, and no epoch or removed user is forgotten.
+    /// Merges the access state reported by a registry replica. The replica may be behind, so the merge never
+    /// turns authentication off again, lowers the epoch, or forgets a removed user.
     pub fn learn(&self, access: &pb::Access) {
         let mut known = self.known.write();
         if access.epoch > known.listed {
@@ -91,20 +92,22 @@ impl Gate {
         }
     }
 
-    /// Records that the cluster is closed, for callers that have no other access state.
+    /// Records that the cluster requires authentication (is closed), for callers that have no other access
+    /// state.
     pub fn learn_closed(&self) {
         self.learn(&pb::Access { closed: true, ..pb::Access::default() });
     }
 
-    /// Records a feature level that the cluster has reached. From the first level on, the secret is no longer
-    /// sent to a port that behaves like 0.1.0 (WI-14).
+    /// Records a feature level that the cluster has reached. Once the cluster has switched levels for the
+    /// first time, all metadata daemons use TLS, so the secret is no longer sent to a port that lacks TLS, as
+    /// in version 0.1.0 (WI-14).
     pub fn learn_level(&self, level: u32) {
         if self.trust.learn_level(level)
             && let Some(file) = &self.file
             && let Err(error) = remember_upgraded(file)
         {
-            // Not logged as a warning, because a store also learns the level from its data directory, and a
-            // closed cluster does not need the record.
+            // The failure is not logged as a warning, because a metadata daemon also learns the feature level
+            // from its data directory, and a cluster that requires authentication does not need this record.
             tracing::info!(%error, file = %file.display(), "cannot record next to the secret file that all stores have been upgraded from 0.1.0");
         }
     }
@@ -135,17 +138,17 @@ impl Gate {
     }
 
     /// Returns the number of connections on which other hosts send plain-text requests to this process. Such
-    /// requests are rejected once the cluster is closed.
+    /// requests are rejected once the cluster requires authentication.
     pub fn plain_connections(&self) -> usize {
         Arc::strong_count(&self.plain) - 1
     }
 
-    /// Verifies and decodes a pass. Returns `None` if the pass has expired or was not signed by a daemon of
-    /// this cluster.
+    /// Verifies and decodes an access token (pass). Returns `None` if the token has expired or was not signed
+    /// by a daemon of this cluster.
     pub fn open(&self, pass: &str) -> Option<Pass> {
         let pass = Pass::open(pass, &self.key)?;
-        // The registry signs passes with its current epoch, which may be newer than the epoch that this
-        // process knows. Daemon passes have no epoch.
+        // The registry signs access tokens (passes) with its current epoch, which may be newer than the epoch
+        // that this process knows. The tokens of daemons have no epoch.
         if pass.role != Role::Daemon && pass.epoch > self.known.read().access.epoch {
             let mut known = self.known.write();
             known.access.epoch = known.access.epoch.max(pass.epoch);
@@ -153,21 +156,22 @@ impl Gate {
         self.is_good(&pass).then_some(pass)
     }
 
-    /// Returns whether a previously verified pass is still valid.
+    /// Returns whether a previously verified access token (pass) is still valid.
     pub fn is_good(&self, pass: &Pass) -> bool {
         pass.is_good(&self.known.read().access)
     }
 
-    /// Renews a valid pass to the epoch of the list of removed users, which does not contain the pass's user.
-    /// If the user is removed later, the registry lists the user for as long as the new pass lasts. A pass
-    /// that is renewed in every epoch therefore still becomes invalid when its user is removed.
+    /// Renews a valid access token (pass) to the epoch for which this process has the list of removed users.
+    /// That list does not contain the token's user. If the user is removed later, the registry lists the user
+    /// for as long as the new token lasts. A token that is renewed in every epoch therefore still becomes
+    /// invalid when its user is removed.
     pub fn renewed(&self, pass: &Pass) -> Option<Pass> {
         let known = self.known.read();
         pass.is_good(&known.access).then(|| Pass { epoch: pass.epoch.max(known.listed), ..pass.clone() })
     }
 }
 
-/// Omits the keys (DA-5).
+/// Formats the access state without the signing keys (DA-5).
 impl fmt::Debug for Gate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Gate").field("access", &self.access()).finish_non_exhaustive()

@@ -5,7 +5,7 @@ pub use eggs_wire::memory::{of_host, scaled};
 /// The memory setting of programs that host shards.
 #[derive(Debug, Clone, Copy, Default, clap::Args)]
 pub struct MetadataArgs {
-    /// Memory for the rows of the shards, as in 4G; at least 32M is used
+    /// Memory for the shards' metadata, as in 4G; at least 32M is used
     /// [default: an eighth of the host's memory, and at least 128M]
     #[arg(long, value_name = "SIZE", value_parser = size)]
     pub metadata_memory: Option<u64>,

@@ -44,7 +44,7 @@ pub fn install() {
     });
 }
 
-/// Counts the entries of a page that a shard has listed.
+/// Adds the directory entries in one page of a shard's listing to the metrics.
 #[doc(hidden)]
 pub fn count_listed(entries: usize) {
     metrics::counter!("eggs_shard_listed_entries_total").increment(entries as u64);
@@ -95,7 +95,8 @@ pub fn health_router(health: impl Fn() -> Result<(), String> + Send + Sync + 'st
     probe("/healthz", health)
 }
 
-/// Returns a router with `/readyz`. `readiness` returns an error until it is safe to stop the next host.
+/// Returns a router with `/readyz`. `readiness` returns an error until it is safe to stop the next host in a
+/// rolling restart.
 pub fn ready_router(readiness: impl Fn() -> Result<(), String> + Send + Sync + 'static) -> Router {
     probe("/readyz", readiness)
 }

@@ -77,7 +77,7 @@ pub(crate) fn is_me(user: u32) -> bool {
 }
 
 /// Returns whether the kernel lets this process identify the user at the other end of a connection. If not, a
-/// closed cluster serves no local program without a login.
+/// cluster that requires authentication serves no local program without a login.
 pub fn is_known() -> bool {
     let known = || {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;

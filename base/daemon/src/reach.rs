@@ -1,8 +1,8 @@
 //! Checks whether other hosts can reach a daemon at the address that it registers.
 //!
-//! A daemon that registers as 127.0.0.1 would look healthy to a shuckle on another host, but no client on
-//! that host could use it. Such a daemon therefore refuses to start. Loopback addresses are fine if the whole
-//! cluster is on one machine.
+//! A daemon that registers as 127.0.0.1 would look healthy to a registry (shuckle) on another host, but no
+//! client on that host could use it. Such a daemon therefore refuses to start. Loopback addresses are fine if
+//! the whole cluster is on one machine.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
@@ -16,7 +16,7 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
 const RESOLVE_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Checks that a daemon that listens on `bound` and registers `advertised` can be reached from other hosts,
-/// if any of the `shuckles` is on another host.
+/// if any of the registry addresses (`shuckles`) is on another host.
 ///
 /// # Errors
 /// Returns a human-readable message that says what is wrong and what to type.
@@ -74,7 +74,7 @@ async fn is_here_only(address: &str) -> bool {
     short(&name) != short(&own) && !found.is_empty() && found.iter().all(|found| is_loopback(found.ip()))
 }
 
-/// Returns the address of the first shuckle that is on another host.
+/// Returns the address of the first registry replica (shuckle) that is on another host.
 async fn first_remote_shuckle(shuckles: &[String]) -> Option<SocketAddr> {
     let deadline = Instant::now() + RESOLVE_TIMEOUT;
     loop {

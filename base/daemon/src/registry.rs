@@ -1,7 +1,7 @@
-//! The client that daemons use to talk to shuckle: joining the cluster, sending heartbeats and watching the
-//! cluster map.
+//! The client that daemons use to talk to the registry (shuckle): joining the cluster, sending heartbeats and
+//! watching the cluster map.
 //!
-//! Shuckle is reached through a list of replica addresses. The leader answers requests, and the other
+//! The registry is reached through a list of replica addresses. The leader answers requests, and the other
 //! replicas redirect to it. All requests go through `replicas`, to the addresses that were configured or
 //! learned from the map.
 
@@ -47,7 +47,7 @@ fn is_long(op: &Op) -> bool {
         || matches!(op, Op::TakeCredit(op) if !op.measures.is_empty())
 }
 
-/// A client of the cluster's shuckle. Cheap to clone.
+/// A client of the cluster's registry (shuckle). Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Registry {
     replicas: Arc<ShuckleReplicas>,
@@ -57,7 +57,8 @@ pub struct Registry {
 }
 
 impl Registry {
-    /// Asks the shuckles at `addresses` for the cluster's id, until a shuckle answers or `stop` is cancelled.
+    /// Asks the registry replicas at `addresses` for the cluster's id, until one answers or `stop` is
+    /// cancelled.
     ///
     /// # Errors
     /// Fails only on errors that waiting cannot solve: an invalid address, a cluster other than `expected`,
@@ -88,8 +89,8 @@ impl Registry {
         })
     }
 
-    /// Waits until shuckle has accepted the secret, or until `stop` is cancelled. Call this before creating
-    /// anything that only a cluster member may create.
+    /// Waits until the registry has accepted the cluster secret, or until `stop` is cancelled. Call this
+    /// before creating anything that only a cluster member may create.
     ///
     /// # Errors
     /// Fails if the secret is missing or is not the cluster's secret.
@@ -98,8 +99,8 @@ impl Registry {
     }
 
     /// Polls the cluster's feature level until the cluster has been upgraded. A daemon that does not watch
-    /// the map must call this, because it withholds the secret from ports that look like 0.1.0 only after it
-    /// has learned of the upgrade (WI-14).
+    /// the cluster map must call this: until the daemon learns of the upgrade, it still sends the secret to
+    /// ports that lack TLS, as in version 0.1.0 (WI-14).
     pub async fn until_upgraded(&self) {
         let mut level = self.level;
         while level < LEVEL_PAST {
@@ -126,7 +127,7 @@ impl Registry {
         self.level
     }
 
-    /// Returns the configured addresses of shuckle, formatted for messages.
+    /// Returns the configured addresses of the registry, formatted for messages.
     pub fn addresses(&self) -> String {
         self.replicas.to_string()
     }
@@ -156,8 +157,8 @@ impl Registry {
         Box::pin(async move { Ok(self.replicas.ask(&header, &op, CALL).await?.1) })
     }
 
-    /// Asks which of these entries a user with `grants` must not purge (GC-13). Shards check hard links
-    /// themselves.
+    /// Asks the registry which of these deleted directory entries a user with `grants` must not purge
+    /// (GC-13). Shards check hard links themselves.
     ///
     /// # Errors
     /// Returns a human-readable reason if the registry gave no answer.
@@ -170,7 +171,8 @@ impl Registry {
             .await
     }
 
-    /// Asks whether any snapshot is locked, and which of these entries are kept by locked snapshots (BK-7).
+    /// Asks the registry whether any snapshot is locked, and which of these deleted directory entries are
+    /// still needed by locked snapshots (BK-7).
     ///
     /// # Errors
     /// Returns a human-readable reason if the registry gave no answer.
@@ -178,8 +180,8 @@ impl Registry {
         self.check(pb::CheckPurge { entries, only_locks: true, ..Default::default() }).await
     }
 
-    /// Asks whether the files of a directory may be locked (ADR 0081). Returns `None` if they may, and
-    /// otherwise a human-readable objection.
+    /// Asks the registry whether the files of a directory may be given object locks (ADR 0081). Returns
+    /// `None` if they may, and otherwise a human-readable objection.
     ///
     /// # Errors
     /// Returns a human-readable reason if the registry gave no answer.
@@ -187,8 +189,8 @@ impl Registry {
         self.objection(Op::AllowLock(op)).await
     }
 
-    /// Asks whether a directory may leave its path. Returns `None` if it may, and otherwise a human-readable
-    /// objection.
+    /// Asks the registry whether a directory may be moved away from its current path, which an object-lock
+    /// policy may forbid. Returns `None` if it may, and otherwise a human-readable objection.
     ///
     /// # Errors
     /// Returns a human-readable reason if the registry gave no answer.
@@ -209,7 +211,7 @@ impl Registry {
         }
     }
 
-    /// Sends a `TakeCredit` request to the quota keeper (the registry's leader).
+    /// Requests quota credit (`TakeCredit`) from the registry's leader, which does the quota accounting.
     ///
     /// # Errors
     /// Returns a human-readable reason if the registry gave no answer.
@@ -246,7 +248,7 @@ impl Registry {
         self.learned(self.call(op).await?)
     }
 
-    /// Extracts the map from a reply, and records the shuckle addresses that it lists.
+    /// Extracts the cluster map from a reply, and records the registry addresses that the map lists.
     fn learned(&self, answer: Answer) -> Result<pb::ClusterMapReply, RegistryCallError> {
         match answer {
             Answer::Map(map) => {

@@ -1,15 +1,16 @@
 //! The cluster secret: 32 random bytes with which daemons authenticate to each other, stored in a file that
 //! only they can read.
 //!
-//! The file contains 64 hexadecimal digits and a newline, and has mode 0600. It also records whether the
-//! cluster is closed: in that case, the first letter among the digits differs in case from the second, as in
-//! `5Ea0…`. Every copy of the file carries this mark, so no process that has the secret can be downgraded to
-//! plain text (WI-11). Programs of 0.1.0 read the same digits either way.
+//! The file contains 64 hexadecimal digits and a newline, and has mode 0600. The file also records whether
+//! the cluster is closed (requires authentication): in that case, the first letter among the digits differs
+//! in case from the second, as in `5Ea0…`. Every copy of the file carries this mark, so no process that has
+//! the secret can be downgraded to plain text (WI-11). Programs of version 0.1.0 read the same digits either
+//! way.
 //!
 //! An empty marker file next to the secret, with `.closed` appended to its name, also records that the
 //! cluster is closed. The marker survives when an operator replaces the secret, and is sufficient where the
-//! secret file cannot be written. A second marker, ending in `.upgraded`, records that no store of 0.1.0 is
-//! left (WI-14).
+//! secret file cannot be written. A second marker, ending in `.upgraded`, records that no metadata daemon
+//! still runs version 0.1.0 (WI-14).
 
 use std::fmt;
 use std::fs::{File, OpenOptions};
@@ -66,7 +67,8 @@ impl Secret {
         Ok(Secret::from_bytes(bytes))
     }
 
-    /// Returns the gate, which tracks whether the cluster is closed and which passes are valid.
+    /// Returns the access state (gate), which tracks whether the cluster requires authentication and which
+    /// access tokens (passes) are valid.
     pub fn gate(&self) -> &Gate {
         self.gate.get_or_init(|| Gate::new(&self.bytes, self.file.clone(), self.owner))
     }
@@ -86,7 +88,7 @@ impl Secret {
         self.bytes
     }
 
-    /// Returns the bytes to send in a request header or a stream greeting.
+    /// Returns the secret's bytes, to send in a request header or in the handshake of a stream.
     pub fn to_bytes(&self) -> Bytes {
         Bytes::copy_from_slice(&self.bytes)
     }
@@ -96,7 +98,8 @@ impl Secret {
         shown.len() == LENGTH && self.bytes.iter().zip(shown).fold(0, |seen, (a, b)| seen | (a ^ b)) == 0
     }
 
-    /// Reads the secret from `path`, along with whether its cluster is known to be closed or upgraded.
+    /// Reads the secret from `path`, along with whether its cluster is known to require authentication or to
+    /// have been upgraded from version 0.1.0.
     ///
     /// # Errors
     /// Returns a one-line error if the file is missing, is readable by other users, or does not contain a
@@ -156,8 +159,8 @@ impl Secret {
         }
     }
 
-    /// Removes the markers that record the cluster of the secret in `path` as closed or upgraded. Call this
-    /// before the file receives another cluster's secret.
+    /// Removes the marker files next to the secret in `path`, which record that its cluster requires
+    /// authentication or has been upgraded. Call this before the file receives another cluster's secret.
     pub fn forget_cluster(path: &Path) {
         for ending in [CLOSED, UPGRADED] {
             // Ignore errors, because the marker usually does not exist.
@@ -177,7 +180,8 @@ impl Secret {
             writeln!(file, "{text}")?;
             file.sync_all()?;
             std::fs::hard_link(&temporary, path)?;
-            // Any existing markers belong to the cluster of an earlier secret.
+            // Any marker files next to the new secret describe the cluster of an earlier secret, so remove
+            // them.
             Secret::forget_cluster(path);
             crate::directory::sync_parent(path)
         })();
@@ -191,14 +195,15 @@ pub fn is_secret(bytes: &[u8]) -> bool {
     std::str::from_utf8(bytes).is_ok_and(|text| parse(text.trim()).is_some())
 }
 
-/// Remembers that the cluster of the secret in `path` is closed.
+/// Durably records that the cluster of the secret in `path` requires authentication (is closed).
 pub(crate) fn remember_closed(path: &Path) -> io::Result<()> {
     let marked = mark(path);
-    // Succeed if either the in-file mark or the marker file was written.
+    // Succeed if the fact was recorded in at least one way: in the secret file itself, or as a marker file
+    // next to it.
     touch(&beside(path, CLOSED)).or(marked)
 }
 
-/// Remembers that the cluster of the secret in `path` has no store of 0.1.0.
+/// Durably records that no metadata daemon in the cluster of the secret in `path` still runs version 0.1.0.
 pub(crate) fn remember_upgraded(path: &Path) -> io::Result<()> {
     touch(&beside(path, UPGRADED))
 }
@@ -211,10 +216,11 @@ fn touch(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Marks the secret file at `path` as belonging to a closed cluster. Only one byte is written, in place, so a
-/// crash cannot lose the secret.
+/// Marks the secret file at `path` as belonging to a cluster that requires authentication, by changing the
+/// case of one hex digit. Only one byte is written, in place, so a crash cannot lose the secret.
 fn mark(path: &Path) -> io::Result<()> {
-    // A pipe would have to be written again before it can be read.
+    // Modify only a regular file. If the secret came from a pipe, it could not be read a second time unless
+    // someone wrote it again.
     if !path.metadata()?.is_file() {
         return Err(io::Error::other("it is not a regular file"));
     }

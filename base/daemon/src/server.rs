@@ -53,8 +53,8 @@ use self::port::{PortMembership, ServerPort};
 use crate::secret::Secret;
 use crate::{BoxFuture, descriptors};
 
-/// Flow control window of one stream, in bytes, which fits one data message. That allows a gigabyte per
-/// second at a round-trip time of a millisecond.
+/// Flow control window of one stream, in bytes, which is large enough for one data message. This window
+/// allows a gigabyte per second at a round-trip time of a millisecond.
 pub const STREAM_WINDOW: u32 = 1 << 20;
 /// Flow control window of one connection, in bytes. This is the memory that a client occupies while its
 /// requests wait for a slow disk. It is large enough that streams waiting for one disk leave capacity for
@@ -68,8 +68,8 @@ pub const FRAME_BYTES_MAX: u32 = 1 << 20;
 /// Maximum number of open connections. Further connections wait in the kernel's queue. They also wait once
 /// connections use half of the file descriptors, since the other half is reserved for files.
 const CONNECTIONS_MAX: usize = 4096;
-/// Strangers (unauthenticated clients) of a closed cluster may use at most `1 / STRANGERS_SHARE` of the
-/// connections.
+/// Unauthenticated clients (strangers) may use at most `1 / STRANGERS_SHARE` of a port's connections in a
+/// closed cluster, which is one that requires authentication.
 const STRANGERS_SHARE: usize = 4;
 /// Maximum number of requests in flight on one connection.
 const STREAMS_MAX: u32 = 4096;
@@ -98,7 +98,7 @@ const EVICTION_INTERVAL: Duration = Duration::from_millis(100);
 const COMPLAIN_EVERY: Duration = Duration::from_secs(10);
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The port cannot be opened.
+/// The error for a listening port that cannot be bound.
 #[derive(Debug)]
 pub struct BindError {
     pub address: SocketAddr,
@@ -161,7 +161,7 @@ impl Routes {
     }
 
     /// Enables TLS on the port, as a member of the cluster that has this `secret`. Other hosts reach the port
-    /// at the `advertised` address. `cluster` may still be empty.
+    /// at the `advertised` address. The id in `cluster` may still be unset.
     #[must_use]
     pub fn encrypted(self, secret: &Secret, cluster: &Arc<OnceLock<ClusterId>>, advertised: &str) -> Self {
         let secret = secret.clone();
@@ -258,7 +258,7 @@ fn serve_routes(listener: TcpListener, routes: Routes, stop: CancellationToken) 
 
 type Slot = tokio::sync::OwnedSemaphorePermit;
 
-/// Accepts a connection. Cancel safe, because it first waits for a slot.
+/// Accepts a connection. Cancel safe, because the wait for a free connection slot comes before the accept.
 async fn accept(
     listener: &TcpListener,
     slots: &Arc<Semaphore>,
@@ -295,8 +295,9 @@ fn builder() -> Builder<TokioExecutor> {
         .initial_connection_window_size(scaled_window(CONNECTION_WINDOW))
         .max_frame_size(FRAME_BYTES_MAX)
         .max_concurrent_streams(STREAMS_MAX)
-        // Readers cancel their late requests once they have their data, often many together. With the default
-        // limit of 20, that would close their connection.
+        // Block readers cancel their outstanding requests once they have enough data, often many at once.
+        // With the default limit of 20 reset streams, those cancellations would close the reader's
+        // connection.
         .max_pending_accept_reset_streams(STREAMS_MAX as usize)
         .max_header_list_size(HEADER_BYTES_MAX)
         .max_send_buf_size(SEND_BUFFER_BYTES)

@@ -36,8 +36,8 @@ pub(crate) fn alive() {
     notify(ALIVE);
 }
 
-/// Returns the number that systemd put into the environment variable `name`, unless the variable `addressee`
-/// holds the id of another process.
+/// Returns the number that systemd put into the environment variable `name`. Returns `None` if the variable
+/// `addressee` contains another process's id, which means that the number is meant for that process.
 pub fn variable(name: &str, addressee: &str) -> Option<u64> {
     let number = |name: &str| std::env::var(name).ok()?.parse::<u64>().ok();
     let is_ours = number(addressee).is_none_or(|pid| pid == u64::from(std::process::id()));

@@ -25,7 +25,7 @@ thread_local!(static OWN: RefCell<Weak<ThreadLiveness>> = const { RefCell::new(W
 struct ThreadLiveness {
     thread: String,
     is_waiting: AtomicBool,
-    /// Whether the thread has finished a step since the last check.
+    /// Whether the thread has finished a step of its work since the watchdog's last check.
     has_moved: AtomicBool,
 }
 
@@ -56,7 +56,7 @@ impl Pulse {
     }
 }
 
-/// Notes that this thread has finished a part of a long piece of work. It has no effect in a thread without a
+/// Tells the watchdog that this thread has finished part of a long job. Has no effect in a thread without a
 /// [`Pulse`].
 pub fn progress() {
     if let Some(signs) = OWN.with_borrow(Weak::upgrade) {
@@ -84,7 +84,8 @@ pub fn feed() {
     });
 }
 
-/// Returns the names of the threads that are still in the same step as at the last check.
+/// Returns the names of the watched threads that have made no progress since the last check, and are not
+/// waiting for work.
 fn stuck_threads() -> Vec<String> {
     let watched = WATCHED.lock();
     let is_stuck = |signs: &Arc<ThreadLiveness>| {

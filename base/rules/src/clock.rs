@@ -18,13 +18,15 @@ pub const GAP_MAX: Duration = Duration::from_secs(15 * 24 * 3600);
 /// The longest downtime that a time service can confirm. The limit guards against a faulty service that
 /// reports the wrong year.
 pub const SYNCHRONIZED_GAP_MAX: Duration = Duration::from_secs(360 * 24 * 3600);
-/// The time within which a wrong clock is usually corrected. Until it has passed, a gap or a clock jump does
-/// not expire any deadline.
+/// The time within which a wrong clock is usually corrected. During this time after a long downtime (gap) or
+/// a clock jump, the skipped time does not cause any deadline to expire.
 pub const SETTLING: Duration = Duration::from_secs(300);
-/// How far instants may be ahead of the date before they count as stalled by a wrong clock. No client can
-/// push them that far.
+/// How far the timestamps of changes (instants) may be ahead of the trusted date before they count as
+/// stalled, which happens when a wrong clock has pushed them into the future. No client can push them that
+/// far.
 pub const LEAD_MAX: Duration = CLOCK_AHEAD_MAX.saturating_mul(2);
-/// The longest downtime that counts as an ordinary restart rather than a gap.
+/// The longest downtime that counts as an ordinary restart. A longer downtime (a gap) is not trusted
+/// immediately, because the wall clock may be wrong.
 const RESTART_MAX: Duration = Duration::from_secs(600);
 
 /// The host's clocks at one moment.
@@ -45,15 +47,17 @@ pub struct GuardedClock {
     /// The wall clock has not been plausible since the store started, so the length of the downtime is not
     /// known yet.
     is_adrift: bool,
-    /// The part of the date that is supported only by the wall clock at startup.
+    /// The apparent downtime before this start. Only the wall clock at startup is evidence that this time has
+    /// passed.
     gap: Duration,
-    /// When `gap` may be cleared, on the monotonic clock.
+    /// The monotonic time from which the unverified downtime in `gap` may be cleared.
     gap_ends_at: Duration,
-    /// The registry has replied to a report since the gap began, so it can keep delaying locks for the gap.
+    /// Whether the registry has replied to a clock report since the unverified downtime (gap) was detected.
+    /// If so, the registry can continue to delay the expiry of locks by that downtime.
     is_gap_reported: bool,
     calendar: pb::Calendar,
     instants: HybridClock,
-    /// The latest instant that is known to be in a log.
+    /// The latest timestamp (instant) that is known to be recorded in a replicated log.
     logged: Time,
 }
 
@@ -66,8 +70,8 @@ fn nanos(time: Duration) -> u64 {
 }
 
 impl GuardedClock {
-    /// Starts the clock from the `note` saved by the previous run. A store without a note trusts its host's
-    /// clock.
+    /// Starts the clock from the state (`note`) that the previous run saved. If there is no saved state, the
+    /// host's clock is trusted.
     pub fn start(note: Option<pb::ClockNote>, now: ClockReading) -> GuardedClock {
         let note = note.unwrap_or(pb::ClockNote { date: now.wall.0, ..Default::default() });
         let mut clock = GuardedClock {
@@ -88,9 +92,9 @@ impl GuardedClock {
         self.advance(now, GAP_MAX)
     }
 
-    /// Returns whether the store started after a long gap that a time service could confirm. A clock jump on
-    /// a running host never qualifies, because the monotonic clock disproves it. Neither does a long sleep,
-    /// because the kernel may still report the synchronization from before the sleep.
+    /// Returns whether the daemon started after a long downtime that a time service could confirm. A clock
+    /// jump on a running host never qualifies, because the monotonic clock disproves it. Neither does a long
+    /// sleep, because the kernel may still report the synchronization from before the sleep.
     pub fn awaits_time_service(&self) -> bool {
         let ahead = self.last.wall.since(self.date);
         self.is_adrift && ahead > GAP_MAX && ahead <= SYNCHRONIZED_GAP_MAX
@@ -105,14 +109,16 @@ impl GuardedClock {
     fn advance(&mut self, now: ClockReading, gap_max: Duration) -> &mut GuardedClock {
         let elapsed = now.steady.saturating_sub(self.last.steady);
         self.last = now;
-        // The kernel takes the length of a sleep from the hardware clock, which may be wrong, too.
+        // The kernel measures a system suspend with the hardware clock, which may also be wrong, so ignore an
+        // implausibly long interval.
         if elapsed <= GAP_MAX {
             self.date = self.date.saturating_add(elapsed);
         }
         let ahead = now.wall.since(self.date);
         let was_off = self.is_adrift && !ahead.is_zero() && ahead <= gap_max;
         if was_off && ahead > RESTART_MAX {
-            // Overwrite any earlier gap, which has settled in the meantime.
+            // Overwrite any earlier unverified downtime (gap), whose settling period has passed in the
+            // meantime.
             self.gap = ahead;
             self.is_gap_reported = false;
             self.gap_ends_at = now.steady + SETTLING;
@@ -131,39 +137,40 @@ impl GuardedClock {
         self.date
     }
 
-    /// Returns an instant later than every instant issued or observed so far.
+    /// Returns a timestamp (instant) that is later than every timestamp issued or observed so far.
     pub fn now(&mut self) -> Time {
         self.instants.now(self.instant_of_date())
     }
 
-    /// Like [`GuardedClock::deadline_date`], but for locks.
+    /// Like [`GuardedClock::deadline_date`], but returns the date against which locks expire.
     pub fn lock_date(&self, instant: Time) -> Option<Date> {
         let uncorrected = Date::uncorrected(instant);
         let date = self.calendar.lock_date(self.deadline_date(instant).unwrap_or(uncorrected));
         (date != uncorrected).then_some(date.max(Date(1)))
     }
 
-    /// Returns the date against which deadlines expire at `instant`, or `None` if the instant itself is that
-    /// date.
+    /// Returns the date with which deadlines are compared at the timestamp `instant`, or `None` if they are
+    /// compared with the timestamp itself.
     pub fn deadline_date(&self, instant: Time) -> Option<Date> {
         let sure = self.date.saturating_sub(self.gap);
         (Date::uncorrected(instant).since(sure) > CLOCK_AHEAD_MAX).then_some(sure.max(Date(1)))
     }
 
-    /// Like [`HybridClock::observe`]. While instants are stalled, times shortly after them are accepted, so
-    /// that backups can continue.
+    /// Like [`HybridClock::observe`]. While timestamps are stalled far ahead of the date, a `seen` time
+    /// shortly after the latest timestamp is accepted too, so that backups can continue.
     pub fn observe(&mut self, seen: Time) -> bool {
         let present = if self.lead() > LEAD_MAX { self.now() } else { self.instant_of_date() };
         self.instants.observe(seen, present)
     }
 
-    /// Advances the clock to the instant of a log entry, however far ahead that is.
+    /// Advances the clock to the timestamp of a log entry, however far in the future that timestamp is.
     pub fn raise(&mut self, logged: Time) {
         self.logged = self.logged.max(logged);
         self.instants.observe(logged, logged);
     }
 
-    /// Returns how far instants are ahead of the date, which is how long they will stay stalled.
+    /// Returns how far the issued timestamps (instants) are ahead of the date. Timestamps barely advance for
+    /// that long, until the date has caught up.
     pub fn lead(&self) -> Duration {
         self.instants.lead(self.instant_of_date())
     }
@@ -213,7 +220,8 @@ impl GuardedClock {
         }
     }
 
-    /// Applies a clock confirmation that this store has not seen yet.
+    /// Applies the confirmation of the clocks that `calendar` records, unless this store has already applied
+    /// it.
     fn learn(&mut self, calendar: Option<&pb::Calendar>) {
         let known = self.calendar.confirmed.unwrap_or_default();
         let Some(calendar) = calendar else { return };
@@ -233,7 +241,8 @@ impl GuardedClock {
         let goes_back = self.date.since(date) > STEP_MAX;
         self.date = date;
         if goes_back && self.lead() > CLOCK_AHEAD_MAX {
-            // Discard the instants from the wrong clock that are not in any log, as a restart would.
+            // Discard the timestamps that were issued under the wrong clock but are not in any log, as a
+            // restart would.
             self.instants = HybridClock::default();
             self.raise(self.logged);
         }

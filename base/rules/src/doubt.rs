@@ -1,5 +1,6 @@
-//! Suspends destructive work while the cluster's state is in doubt (RG-43, ADR 0085). This module is the only
-//! place that defines which work waits, and why.
+//! Suspends destructive work while there is a reason to distrust the cluster's state (a doubt), such as a
+//! suspected clock jump or a restore (RG-43, ADR 0085). This module is the only place that defines which work
+//! waits, and why.
 
 use std::fmt;
 
@@ -14,17 +15,18 @@ pub const TRUST_CLOCK: &str = "eggsctl gc run --trust-clock";
 pub enum Doubt {
     /// The clocks of most hosts have jumped by the given number of seconds.
     ClockJump(i64),
-    /// The cluster's time is ahead of the clocks by the given number of seconds.
+    /// The cluster's timestamps are ahead of the hosts' clocks by the given number of seconds.
     Lead(u64),
-    /// A backup place holds a backup with changes that the cluster lacks.
+    /// A backup destination contains a backup with changes that the cluster lacks.
     NewerBackup(pb::NewerBackup),
     Copy,
-    /// The cluster was restored from the backup of this instant, and no admin has reviewed the restore.
+    /// The cluster was restored from the backup that was taken at the given time, and no admin has reviewed
+    /// the restore.
     Restored(Time),
-    /// The cluster has just started after being off for the given number of seconds. This doubt clears
+    /// The cluster has just started after being off for the given number of seconds. Suspended work resumes
     /// automatically.
     Gap(u64),
-    /// The registry does not know yet whether there is a doubt.
+    /// The registry does not know yet whether there is any reason to suspend destructive work.
     Unknown,
     /// An admin has run `eggsctl gc pause`.
     Paused,
@@ -42,7 +44,7 @@ pub enum DestructiveWork {
     /// Exporting, which deletes and overwrites objects.
     Export,
     Purge,
-    /// Writing off a disk that is offline.
+    /// Declaring an offline disk permanently lost (writing it off).
     WriteOff,
 }
 
@@ -51,9 +53,11 @@ impl Doubt {
         use DestructiveWork::{Collection, Purge, Thinning, WriteOff};
         match self {
             Doubt::NewerBackup(_) | Doubt::Restored(_) => true,
-            // These doubts must not delay repair.
+            // A suspected clock problem or cluster copy must not delay repair, so offline disks are still
+            // written off.
             Doubt::ClockJump(_) | Doubt::Lead(_) | Doubt::Copy => work != WriteOff,
-            // This doubt clears within one heartbeat, so it does not cause requests to be rejected.
+            // The registry leaves this state within one heartbeat, so the state does not cause requests to be
+            // rejected.
             Doubt::Unknown => !matches!(work, Purge | WriteOff),
             Doubt::Gap(_) | Doubt::Paused => matches!(work, Collection | Thinning),
         }
@@ -63,7 +67,7 @@ impl Doubt {
         matches!(self, Doubt::ClockJump(_) | Doubt::Lead(_) | Doubt::Gap(_))
     }
 
-    /// Returns the command that clears this doubt.
+    /// Returns the command with which an admin dismisses this reason for suspending destructive work.
     pub fn command(self) -> &'static str {
         match self {
             Doubt::NewerBackup(_) => "eggsctl gc run --discard-newer",
@@ -73,7 +77,7 @@ impl Doubt {
     }
 }
 
-/// Formats a human-readable description of the doubt.
+/// Describes, in human-readable form, why destructive work is suspended.
 impl fmt::Display for Doubt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
@@ -106,8 +110,9 @@ pub fn clock_jump_text(seconds: i64) -> String {
     format!("{} {}", period(seconds.unsigned_abs()), if seconds < 0 { "back" } else { "ahead" })
 }
 
-/// Returns a human-readable notice if locks are extended by [unconfirmed time](pb::Calendar::lock_date). Only
-/// locks are affected, so this is not a doubt.
+/// Returns a human-readable notice if locks expire late because of
+/// [unconfirmed time](pb::Calendar::lock_date). Only locks are affected, so this is not a reason to suspend
+/// destructive work (a doubt).
 pub fn late_locks(map: &pb::ClusterMapReply) -> Option<String> {
     let minutes = map.calendar.as_ref()?.unconfirmed_ns.div_ceil(60_000_000_000);
     (minutes > 0).then(|| {
@@ -115,7 +120,8 @@ pub fn late_locks(map: &pb::ClusterMapReply) -> Option<String> {
     })
 }
 
-/// Returns all of a cluster's doubts, most serious first. A pause is listed only if there is no other doubt.
+/// Returns all current reasons to suspend destructive work (doubts), most serious first. An admin's pause is
+/// listed only if there is no other reason.
 pub fn all(map: &pb::ClusterMapReply) -> Vec<Doubt> {
     let seen = map.doubts.unwrap_or_default();
     let backups = map.backup_settings.as_ref();
@@ -136,7 +142,7 @@ pub fn all(map: &pb::ClusterMapReply) -> Vec<Doubt> {
 }
 
 impl DestructiveWork {
-    /// Returns the most serious doubt that stops this work.
+    /// Returns the most serious reason (doubt) for which this kind of work is currently suspended.
     pub fn stopped_by(self, map: &pb::ClusterMapReply) -> Option<Doubt> {
         all(map).into_iter().find(|doubt| doubt.stops(self))
     }

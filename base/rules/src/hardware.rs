@@ -19,13 +19,13 @@ use eggs_proto::{flags, pb};
 pub use self::capacity::{RequiredPlacements, Storable};
 pub use self::fit::{FitRequest, Fitted, LayoutShortage};
 
-/// Maximum number of drive losses that an admin can ask spans to survive. At this value, stripes have the
-/// maximum number of data blocks for a span.
+/// Maximum number of drive losses that an admin can ask spans to survive. With this many parity blocks, a
+/// stripe reaches the maximum number of data blocks that a span may have.
 pub const LOSSES_MAX: u32 = eggs_proto::limits::DATA_BLOCKS_MAX / 2;
 /// A slow drive gets 1/`SLOW_SHARE` of the blocks that it would otherwise get.
 pub const SLOW_SHARE: u32 = 8;
-/// Minimum number of failure domains for fitted spans to survive the loss of one. With only two domains, that
-/// would cost at least half of the capacity.
+/// Minimum number of failure domains at which automatically chosen layouts are made to survive the loss of a
+/// whole domain. With only two domains, such protection would cost at least half of the capacity.
 const DOMAINS_MIN: usize = 3;
 
 const FLASH: u32 = CLASS_FLASH as u32;
@@ -63,7 +63,8 @@ impl DiskPool {
     }
 }
 
-/// The disks of a cluster, excluding buckets and the disks that an admin has drained or removed.
+/// A model of a cluster's disks. It excludes object storage buckets, and the disks that an admin has drained
+/// or removed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Hardware {
     /// The disks, sorted by failure domain and drive.
@@ -96,7 +97,7 @@ impl DiskModel {
     }
 }
 
-/// The failures that a fitted span survives.
+/// The failures that a span with an automatically chosen (fitted) layout survives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FaultTolerance {
     pub parity: u32,
@@ -109,8 +110,8 @@ impl FaultTolerance {
         if self.survives_domain { self.parity as usize } else { usize::MAX }
     }
 
-    /// Returns whether this level survives fewer drive losses than `other`, or does not survive the loss of a
-    /// failure domain although `other` does.
+    /// Returns whether this fault tolerance covers fewer drive losses than `other`, or does not cover the
+    /// loss of a failure domain although `other` does.
     pub fn is_weaker_than(self, other: FaultTolerance) -> bool {
         self.parity < other.parity || other.survives_domain && !self.survives_domain
     }
@@ -155,15 +156,15 @@ impl Hardware {
         Hardware { disks, losses, targets: Vec::new(), mixes_classes: false }.with_targets(Vec::new())
     }
 
-    /// Sets the targets that the registry has stored.
+    /// Sets the redundancy targets of the disk pools, as stored in the registry.
     #[must_use]
     pub fn with_targets(self, targets: Vec<pb::PoolTarget>) -> Hardware {
         let hardware = Hardware { targets, ..self };
         Hardware { mixes_classes: hardware.gains_by_mixing(), ..hardware }
     }
 
-    /// Returns the pool for files without a `block` policy. Other storage classes are used only if there are
-    /// neither flash nor hard disks.
+    /// Returns the disk pool for files without a `block` policy. The pool consists of flash and hard disks,
+    /// and has another storage class only if the cluster has neither.
     pub fn default_pool(&self) -> DiskPool {
         let classes = self.disks.iter().map(|disk| disk.storage_class);
         let lowest = classes.filter(|&class| class != u32::from(CLASS_CLOUD)).min();
@@ -180,7 +181,8 @@ impl Hardware {
         self.places(pool, usize::MAX, &|disk| disk.is_alive) as u32
     }
 
-    /// Returns the losses that fitted spans should survive. Offline and written-off drives count as working.
+    /// Returns the failures that spans with automatically chosen (fitted) layouts should survive. Offline and
+    /// written-off drives count as working.
     pub fn goal(&self, pool: DiskPool) -> FaultTolerance {
         self.protection_on(pool, 0, &|_| true)
     }
@@ -191,8 +193,8 @@ impl Hardware {
         self.protection_on(pool, parity_min, &|disk| disk.is_alive)
     }
 
-    /// Returns whether too few drives are alive to provide the `wanted` protection. Parity also covers a
-    /// failure domain that has only one drive.
+    /// Returns whether too few drives are alive to provide the `wanted` protection. If every failure domain
+    /// has only one drive, surviving a drive loss also counts as surviving a domain loss.
     pub fn falls_short_of(&self, pool: DiskPool, wanted: FaultTolerance) -> bool {
         let now = self.protection(pool, 0);
         let has_shared_domain =

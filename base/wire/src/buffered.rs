@@ -12,8 +12,8 @@ use tokio_util::io::poll_read_buf;
 
 /// Size of each read from a busy socket.
 const BUFFER_BYTES: usize = 128 << 10;
-/// Number of consecutive reads that must fill the caller's buffer before the socket counts as busy. Short
-/// messages therefore allocate no buffer.
+/// Number of consecutive reads that must fill the caller's buffer before the socket counts as busy and gets
+/// its own read buffer. Short messages therefore cause no allocation.
 const FULL_READS_MIN: u32 = 4;
 
 /// A stream that is read in large chunks while it is busy. It frees its buffer while it waits for data.

@@ -199,8 +199,9 @@ impl PartDecoder {
     }
 }
 
-/// Returns whether `head` is a complete data field header, and the rest of the `length`-byte message is data
-/// of a valid size. Data of an invalid size is returned as a whole message, so that it is rejected.
+/// Returns whether `head` is a complete header of the protobuf data field, and the rest of the `length`-byte
+/// message is data of a valid size. If the size is invalid, the decoder returns the message whole instead of
+/// in chunks, so that the receiver rejects it.
 fn is_head_of_data(head: &[u8], length: usize) -> bool {
     let ([DATA_KEY, varint @ ..], rest) = (head, (length - head.len()) as u64) else { return false };
     (1..=DATA_MESSAGE_BYTES as u64).contains(&rest)

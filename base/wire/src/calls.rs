@@ -24,8 +24,8 @@ use tonic::{Request, Status, Streaming};
 
 use crate::channel::Channel;
 
-/// Number of ordinary calls that are made before a stream is opened. Most commands make fewer calls than
-/// this.
+/// Number of ordinary gRPC calls that are made before a multiplexed call stream is opened. Most commands make
+/// fewer calls than this.
 const CALLS_BEFORE: u32 = 8;
 /// Minimum interval between attempts to open a stream. Hosts that run 0.2.0 do not support call streams.
 const OPEN_EVERY: Duration = Duration::from_secs(2);
@@ -34,7 +34,8 @@ const ENVELOPE_OVERHEAD: usize = 32;
 
 type Waiting = BTreeMap<u64, oneshot::Sender<Result<Bytes, Status>>>;
 
-/// The stream of calls to one service of one daemon. It ends when the last clone is dropped.
+/// A gRPC stream that multiplexes calls to one service of one daemon. The stream closes when the last clone
+/// is dropped.
 #[derive(Debug, Clone)]
 pub struct Calls(Arc<CallsInner>);
 

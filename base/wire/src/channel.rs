@@ -16,8 +16,8 @@ use crate::in_process::InProcessConnection;
 use crate::traffic::Traffic;
 use crate::trust::Trust;
 
-/// A gRPC channel. In a closed cluster it adds the pass of its [`Trust`] to every request that has no pass
-/// yet. Cheap to clone.
+/// A gRPC channel. If the cluster requires authentication (is closed), the channel adds the access token
+/// (pass) of its [`Trust`] to every request that has none yet. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Channel {
     inner: transport::Channel,
@@ -64,7 +64,7 @@ impl Channel {
         Channel { inside: InProcessConnection::connect(address), ..self }
     }
 
-    /// Returns the pass that a request would present now.
+    /// Returns the access token (pass) that a request would present now.
     pub(crate) fn pass(&self) -> Option<HeaderValue> {
         self.trust.as_ref().and_then(Trust::pass)
     }

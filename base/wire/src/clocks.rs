@@ -18,7 +18,7 @@ pub fn boot_time() -> Duration {
 pub fn is_clock_synchronized() -> bool {
     /// The value to which the kernel's error estimate grows while no service corrects the clock.
     const UNKNOWN_ERROR_US: libc::c_long = 16_000_000;
-    // SAFETY: the struct has only integers.
+    // SAFETY: the struct contains only integers, for which zero is valid.
     let mut state: libc::timex = unsafe { std::mem::zeroed() };
     // SAFETY: without `modes`, the call only writes to `state`.
     let result = unsafe { libc::adjtimex(&raw mut state) };

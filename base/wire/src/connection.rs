@@ -1,5 +1,5 @@
-//! Connections for requests, from clients and between daemons. No other code opens such connections, so their
-//! protection ([`Trust`]) is applied here.
+//! Opens the connections for requests, from clients and between daemons. No other code opens such
+//! connections, so their encryption and authentication ([`Trust`]) are applied here.
 
 use std::io;
 use std::pin::Pin;
@@ -176,7 +176,8 @@ fn tcp_connector(purpose: &Purpose) -> HttpConnector {
     tcp
 }
 
-/// A plain-text connection, which is terminated when the cluster is closed (WI-11) or upgraded (WI-14).
+/// A plain-text connection, which is terminated when the cluster starts to require authentication (WI-11), or
+/// completes its upgrade from 0.1.0 (WI-14).
 struct PlainTextStream {
     stream: TcpStream,
     trust: Trust,
@@ -206,8 +207,8 @@ impl AsyncRead for PlainTextStream {
     }
 }
 
-/// Requests carry a pass from the moment that the cluster is closed, and such a request must never be written
-/// in plain text.
+/// Checks before each write that plain text is still allowed. Requests carry an access token (pass) from the
+/// moment that the cluster requires authentication, and a token must never be written in plain text.
 impl AsyncWrite for PlainTextStream {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();

@@ -43,7 +43,8 @@ pub(crate) fn provider() -> CryptoProvider {
     provider
 }
 
-/// The context string for deriving the authority's key. Hosts of different versions must derive the same key.
+/// The context string for deriving the certificate authority's key. Hosts of different versions must derive
+/// the same key.
 const PURPOSE: &[u8] = b"eggsfs certificate authority";
 
 /// The certificate authority of a cluster.
@@ -112,9 +113,9 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// Signs a new certificate. Its names are `CLUSTER-ID.eggsfs` and, for programs that expect it, the host
-    /// of the `advertised` address. `protocols` lists the ALPN names of the protocols that the port serves
-    /// inside TLS.
+    /// Signs a new certificate for the name `CLUSTER-ID.eggsfs`. The certificate also names the host of the
+    /// `advertised` address, for programs that expect that name. `protocols` lists the ALPN names of the
+    /// protocols that the port serves inside TLS.
     ///
     /// # Errors
     /// Fails if the system has no entropy.

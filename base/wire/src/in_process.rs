@@ -14,7 +14,8 @@ use tonic::body::Body;
 
 /// A request and the channel for its response.
 pub type Call = (Request<Body>, oneshot::Sender<Response<Body>>);
-/// The port's end of a connection. Each caller waits for its response, which bounds the queue.
+/// The server's end of an in-process connection. The queue cannot grow without limit, because each caller
+/// waits for its response.
 pub type Calls = mpsc::UnboundedReceiver<Call>;
 
 static PORTS: Mutex<BTreeMap<String, mpsc::UnboundedSender<Calls>>> = Mutex::new(BTreeMap::new());

@@ -19,15 +19,16 @@ pub const SLOW_HOST_MAX: Duration = Duration::from_secs(10);
 /// A reply that takes longer than this suggests an overloaded host. Round trips over a slow link stay below
 /// it.
 const QUICK_REPLY_MAX: Duration = Duration::from_millis(250);
-/// Background work pauses for this multiple of the time by which replies are late. Dozens of loops poll, so
-/// each loop must be idle most of the time.
+/// Between requests, background work pauses for this multiple of the time by which replies exceed the normal
+/// latency. The factor is high because dozens of background loops poll, so each must be idle most of the
+/// time.
 const REST_FACTOR: u32 = 8;
 
 /// The time limits of one request.
 #[derive(Debug, Clone, Copy)]
 pub struct RequestLimits {
-    /// How long the request is retried while all replicas reject it or are unreachable. Zero allows one
-    /// round.
+    /// How long the request is retried while all replicas reject it or are unreachable. Zero means that each
+    /// replica is tried once.
     pub retry_for: Duration,
     /// How long the request may take while a replica has yet to reply.
     pub timeout: Duration,
@@ -87,7 +88,7 @@ impl AdaptiveHedging {
         attempt: impl Fn(Arc<str>, bool) -> F,
     ) -> Result<T, Unanswered> {
         let now = asker.now();
-        // Even a short request must leave time for the other replicas.
+        // Even a request with a short timeout must leave time to try the other replicas.
         let hedge_after = self.hedge_after(limits.timeout).min(limits.timeout / 2);
         let question = Question {
             target,

@@ -16,8 +16,8 @@ const TABLES: [&str; 2] = ["/proc/thread-self/net/tcp", "/proc/thread-self/net/t
 /// The TCP state codes of an established socket and of a socket whose handshake is not finished.
 const CONNECTED: [&str; 2] = ["01", "03"];
 const ROOT: u32 = 0;
-/// Initial pause between checks for a socket's owner, which is unset until the socket is accepted. The pause
-/// doubles each time, for a total of two seconds.
+/// Initial pause between checks of which user owns a socket. A socket has no owner until it is accepted. The
+/// pause doubles each time, for a total of two seconds.
 const PAUSE_MIN: Duration = Duration::from_millis(2);
 const CHECKS_MAX: u32 = 10;
 
@@ -34,7 +34,8 @@ pub(crate) async fn check(stream: &TcpStream, secret_owner: Option<u32>) -> io::
     };
     for look in 0..CHECKS_MAX {
         let tables = TABLES.map(|table| std::fs::read_to_string(table).unwrap_or_default()).concat();
-        // The tables leave out some sockets, so an empty list proves nothing about a port of this host.
+        // The socket tables in `/proc` omit some sockets, so if the peer is on this host, an empty list of
+        // owners does not prove that it is safe.
         let owners = owners(&tables, other.port(), own.port());
         if let Some(owners) = owners.filter(|owners| !is_here || !owners.is_empty()) {
             let stranger = owners.iter().find(|&&owner| !trusted.contains(&Some(owner)));

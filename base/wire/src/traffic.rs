@@ -14,8 +14,8 @@ use tokio::net::TcpStream;
 /// Minimum size of a read that counts as payload. Shorter reads are pings and headers, which a host with a
 /// hung disk sends too.
 const CONTENTS_BYTES_MIN: usize = 256;
-/// Maximum number of unsent bytes that the kernel buffers per connection. That lasts for a fifth of a
-/// millisecond at 10 Gbit/s.
+/// Maximum number of unsent bytes that the kernel buffers per connection. Sending that much takes a fifth of
+/// a millisecond at 10 Gbit/s.
 const UNSENT_BYTES_MAX: u32 = 256 << 10;
 
 /// Traffic counters for the connections of a [`Channel`](crate::Channel).

@@ -38,8 +38,9 @@ use crate::port_owner;
 /// Timeout for a TLS handshake, which takes one round trip plus any delay on a busy host. A host that does
 /// not reply within this time is considered offline.
 pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
-/// The invalid pass that a process with a login presents until it has a real pass. Without any pass, a port
-/// on the same host could mistake the process for the local user who runs the cluster.
+/// An invalid access token (pass), which a process with a login presents until it has a real one. If the
+/// process presented no token, a server on the same host could mistake it for the local user who runs the
+/// cluster.
 const NO_PASS: &str = "none";
 
 /// A plain-text or encrypted connection.
@@ -51,8 +52,9 @@ pub type Socket = Either<TcpStream, Box<TlsStream<Buffered>>>;
 pub(crate) struct OtherSecret;
 
 /// The information that a process has about its cluster before it connects: the key that signs the
-/// certificates of all hosts, whether the cluster is closed or upgraded, and the pass that requests present.
-/// Clones share updates to this state.
+/// certificates of all hosts, whether the cluster requires authentication (is closed), whether it has been
+/// upgraded from 0.1.0, and the access token (pass) that requests present. Clones share updates to this
+/// state.
 #[derive(Debug, Clone)]
 pub struct Trust {
     authority: [u8; 32],
@@ -66,25 +68,25 @@ pub struct Trust {
 #[derive(Debug)]
 struct SharedTrustState {
     is_closed: bool,
-    /// Whether no 0.1.0 store is left or can return.
+    /// Whether the cluster has no metadata daemon (store) of version 0.1.0 any more, and none can rejoin.
     is_upgraded: bool,
-    /// The pass as an `authorization` header value. The value is marked as sensitive, so debug output omits
-    /// it.
+    /// The access token (pass) as an `authorization` header value. The value is marked as sensitive, so debug
+    /// output omits it.
     pass: Option<HeaderValue>,
 }
 
 impl Trust {
-    /// Creates the `Trust` of a process that has the cluster secret. In a closed cluster, its requests
-    /// present a daemon pass.
+    /// Creates the `Trust` of a process that has the cluster secret. If the cluster requires authentication,
+    /// the process's requests present a daemon's access token (pass).
     pub fn of_secret(secret: &[u8; 32]) -> Trust {
         let trust = Trust::new(Authority::of(secret).key_hash(), false);
         trust.show(&Pass::of_daemon().sign(&pass::key(secret)));
         trust
     }
 
-    /// Creates the `Trust` of a process with a login. `authority` is the SHA-256 of the authority's public
-    /// key (SubjectPublicKeyInfo, DER). Only closed clusters issue logins. Requests present an invalid pass
-    /// until [`show`](Trust::show) sets a valid pass.
+    /// Creates the `Trust` of a process with a login. `authority` is the SHA-256 of the certificate
+    /// authority's public key (SubjectPublicKeyInfo, DER). Only clusters that require authentication issue
+    /// logins. Requests present an invalid access token (pass) until [`show`](Trust::show) sets a valid one.
     pub fn of_login(authority: [u8; 32]) -> Trust {
         let trust = Trust::new(authority, true);
         trust.show(NO_PASS);
@@ -103,14 +105,14 @@ impl Trust {
     }
 
     /// Returns a clone for connections to block services. An upgraded cluster may still have 0.1.0 block
-    /// services, which receive no secret while the cluster is open.
+    /// services, which are sent no secret as long as the cluster does not require authentication.
     #[must_use]
     pub fn for_blocks(&self) -> Trust {
         Trust { is_for_blocks: true, ..self.clone() }
     }
 
-    /// Returns an independent copy that presents its pass even to an open cluster, and therefore never uses
-    /// plain text.
+    /// Returns an independent copy that presents its access token (pass) even if the cluster does not require
+    /// authentication, and therefore never uses plain text.
     #[must_use]
     pub fn as_if_closed(&self) -> Trust {
         let known =
@@ -118,9 +120,9 @@ impl Trust {
         Trust { known: watch::Sender::new(known), ..self.clone() }
     }
 
-    /// Records the feature level that the cluster has switched to. After the first switch all stores
-    /// permanently use TLS, so a port without TLS cannot be a store. Returns true if this call is how the
-    /// process learned of the upgrade.
+    /// Records the feature level that the cluster has switched to. After the first switch, all metadata
+    /// daemons (stores) permanently use TLS, so a port without TLS cannot belong to one. Returns true if the
+    /// process did not know of the upgrade before this call.
     pub fn learn_level(&self, level: u32) -> bool {
         level >= LEVEL_PAST
             && self.known.send_if_modified(|known| !std::mem::replace(&mut known.is_upgraded, true))
@@ -130,30 +132,32 @@ impl Trust {
         self.known.borrow().is_upgraded
     }
 
-    /// Returns the hash of the authority's key, which a login uses to verify hosts.
+    /// Returns the hash of the certificate authority's key, which a client with a login uses to verify hosts.
     pub fn authority(&self) -> [u8; 32] {
         self.authority
     }
 
-    /// Sets the pass for all later requests. A pass that is not a valid header value is ignored.
+    /// Sets the access token (pass) for all later requests. A token that is not a valid header value is
+    /// ignored.
     pub fn show(&self, pass: &str) {
         let Ok(mut header) = HeaderValue::try_from(format!("Bearer {pass}")) else { return };
         header.set_sensitive(true);
         self.known.send_if_modified(|known| {
             known.pass = Some(header);
-            // Do not notify receivers, because no task waits for a pass.
+            // Do not notify the watch channel's receivers, because no task waits for a new access token.
             false
         });
     }
 
-    /// Returns the `authorization` header for a request, or `None` in an open cluster.
+    /// Returns the `authorization` header for a request, or `None` if the cluster does not require
+    /// authentication.
     pub(crate) fn pass(&self) -> Option<HeaderValue> {
         let known = self.known.borrow();
         if known.is_closed { known.pass.clone() } else { None }
     }
 
-    /// Permanently marks the cluster as closed. From then on, nothing is sent in plain text or accepted in
-    /// plain text from other hosts (WI-11).
+    /// Permanently marks the cluster as requiring authentication (closed). From then on, nothing is sent in
+    /// plain text or accepted in plain text from other hosts (WI-11).
     pub fn close(&self) {
         self.known.send_if_modified(|known| !std::mem::replace(&mut known.is_closed, true));
     }
@@ -162,7 +166,7 @@ impl Trust {
         self.known.borrow().is_closed
     }
 
-    /// Waits until the cluster is closed.
+    /// Waits until the cluster requires authentication (is closed).
     pub async fn closed(&self) {
         let mut known = self.known.subscribe();
         // This cannot fail, because the sender is in `self`.

@@ -23,7 +23,8 @@ use tokio_rustls::rustls::sign::CertifiedKey;
 
 use crate::identity::{params, provider};
 
-/// Interval at which the operator's files are reloaded, so that a renewed certificate needs no restart.
+/// Interval at which the operator's certificate and key files are reloaded, so that a renewed certificate
+/// needs no restart.
 const READ_INTERVAL: Duration = Duration::from_secs(30);
 
 pub struct BrowserCertificate {
@@ -93,8 +94,8 @@ impl BrowserCertificate {
             BrowserCertificateSource::Operator { chain, key, loaded, read_at } => {
                 if read_at.elapsed() >= READ_INTERVAL {
                     *read_at = Instant::now();
-                    // The two files may not match in the middle of a renewal. Keep serving the old
-                    // certificate in that case.
+                    // The certificate file and the key file may not match in the middle of a renewal. Keep
+                    // serving the old certificate in that case.
                     match read(chain, key) {
                         Ok(renewed) => *loaded = renewed,
                         Err(why) => tracing::warn!(%why, "cannot reload the certificate"),
@@ -113,7 +114,7 @@ impl ResolvesServerCert for BrowserCertificate {
     }
 }
 
-/// Omits the key.
+/// Omits the private key from debug output.
 impl fmt::Debug for BrowserCertificate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("BrowserCertificate").finish_non_exhaustive()

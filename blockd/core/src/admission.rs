@@ -12,9 +12,10 @@ use crate::record::record_bytes_max;
 
 /// Divisor for the reserve: by default, 1/64 of a disk is kept free.
 const RESERVE_SHARE: u64 = 64;
-/// Minimum size of the reserve, enough for a few directories and for the file system itself.
+/// Minimum space that is kept free on a disk (the reserve), enough for a few directories and for the file
+/// system itself.
 const RESERVE_BYTES_MIN: u64 = 1 << 20;
-/// Maximum size of the reserve. Even a large disk needs no more.
+/// Maximum space that is kept free on a disk (the reserve). Even a large disk needs no more.
 const RESERVE_BYTES_MAX: u64 = 4 << 30;
 /// Space that is reserved for metadata on the same file system (`eggsctl up`, hosts with one disk), so that
 /// files can still be removed when there is no space for blocks.
@@ -22,7 +23,7 @@ const METADATA_BYTES: u64 = 192 << 20;
 /// Divisor that caps `METADATA_BYTES` on a small file system, at a quarter of its capacity.
 const METADATA_SHARE: u64 = 4;
 /// Space that backups leave free for metadata, capped by `BESIDE_BACKUPS_SHARE` on a small file system. With
-/// less, three stores would keep rejecting operations that add data.
+/// less free space, three metadata stores on that file system would keep rejecting operations that add data.
 const BESIDE_BACKUPS_BYTES: u64 = 128 << 20;
 const BESIDE_BACKUPS_SHARE: u64 = 8;
 
@@ -48,7 +49,7 @@ pub struct WriteAdmission {
     /// The block's size, from 1 to [`BLOCK_BYTES_MAX`].
     pub size: u32,
     pub crc: u32,
-    /// The proof to return to the writer once the block is durable (BL-1).
+    /// The signed proof of the write, which is returned to the writer once the block is durable (BL-1).
     pub proof: mac::Mac,
 }
 
@@ -80,8 +81,8 @@ impl WriteAdmission {
     }
 }
 
-/// Decides whether a block may be erased (BL-3). Returns the proof, which may be sent once the erasure is
-/// durable (BL-5).
+/// Decides whether a block may be erased (BL-3). Returns the signed proof of erasure, which may be sent only
+/// once the erasure is durable (BL-5).
 ///
 /// # Errors
 /// `UnknownBlockService`, `BadCertificate`.
@@ -119,7 +120,7 @@ pub fn reserve(capacity_bytes: u64) -> u64 {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Space {
     pub capacity_bytes: u64,
-    /// Free bytes, including the reserve.
+    /// Free bytes, including the reserved space that blocks may not use.
     pub free_bytes: u64,
 }
 
@@ -147,9 +148,9 @@ impl Space {
         if wanted <= self.available_bytes() { Ok(()) } else { Err(BlockError::NoSpace) }
     }
 
-    /// Checks that a backup file fits. Backups may use up to half of the reserve, because a full disk frees
-    /// its garbage only after a backup. The rest is kept for the journal, and for metadata on the same file
-    /// system.
+    /// Checks that a backup file fits. Backups may use up to half of the disk's reserved space, because
+    /// garbage on a full disk is freed only after a backup. The other half is kept for the journal, and for
+    /// metadata on the same file system.
     ///
     /// # Errors
     /// `NoSpace`.
@@ -179,11 +180,11 @@ impl Receiving {
         Receiving { size, crc, received: 0, sums: PageSums::new(block, size) }
     }
 
-    /// Adds the next piece.
+    /// Adds the next chunk of the block's data.
     ///
     /// # Errors
-    /// `Malformed` for an empty or oversized piece (an endless stream of empty pieces would occupy a write
-    /// slot), or `WrongSize` if there are more bytes than were certified.
+    /// `Malformed` for an empty or oversized chunk (an endless stream of empty chunks would occupy a write
+    /// slot), or `WrongSize` if there are more bytes than the write certificate allows.
     pub fn push(&mut self, piece: &[u8]) -> Result<(), BlockError> {
         if piece.is_empty() || piece.len() > DATA_MESSAGE_BYTES {
             return Err(BlockError::Malformed);

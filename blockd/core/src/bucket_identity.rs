@@ -1,11 +1,11 @@
-//! The object `identity`, which makes a prefix of a bucket a block service.
+//! The object named `identity`, which marks a prefix of an object storage bucket as a block service.
 //!
 //! ```text
-//! EggsFS bucket 1           2 if it has one of the last two lines, which 0.3.0 would not obey
-//! cluster ID                the cluster that has written it first
+//! EggsFS bucket 1           2 if either of the last two lines is present, since 0.3.0 would not obey them
+//! cluster ID                the cluster that first wrote this object
 //! service ID
-//! owner ID RESTORES         after a restore has taken it over
-//! key FINGERPRINT           if it is encrypted
+//! owner ID RESTORES         present after a restored cluster has taken over the bucket
+//! key FINGERPRINT           present if the bucket's objects are encrypted
 //! ```
 
 use eggs_proto::{BlockServiceId, ClusterId};

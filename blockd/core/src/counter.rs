@@ -22,7 +22,7 @@ pub fn encode(value: u64) -> [u8; COUNTER_BYTES] {
     bytes
 }
 
-/// Decodes a counter. A damaged counter decodes as 0, which causes its disk to be checked.
+/// Decodes a disk's change counter. A damaged counter decodes as 0, which causes the disk to be checked.
 pub fn decode(bytes: &[u8]) -> u64 {
     let value = bytes.first_chunk().map_or(0, |value| u64::from_le_bytes(*value));
     if encode(value) == bytes { value } else { 0 }

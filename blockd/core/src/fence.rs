@@ -17,7 +17,8 @@ pub struct DiskOwner {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FenceDecision {
     Use,
-    /// The cluster may use the disk or bucket after writing itself into the identity as the owner.
+    /// The cluster may use the disk or bucket after recording itself as the owner in the disk's or bucket's
+    /// identity file.
     TakeOver,
     /// The cluster must not modify the disk or bucket.
     Refuse,
@@ -46,9 +47,10 @@ impl DiskOwner {
         DiskOwner { cluster: formatted_by, restores: 0 }
     }
 
-    /// Returns the owner that the cluster with the given map records on the disks that it takes over.
+    /// Returns the owner record that a cluster writes to the disks that it takes over after a restore. `map`
+    /// is that cluster's map.
     pub fn of_map(cluster: ClusterId, map: &pb::ClusterMapReply) -> DiskOwner {
-        // A read-only restore takes over nothing.
+        // A read-only restore takes over no disks, so its restore count is ignored.
         let settings = map.backup_settings.as_ref().filter(|settings| !settings.is_read_only);
         DiskOwner { cluster, restores: settings.map_or(0, |settings| settings.restores) }
     }
@@ -58,7 +60,8 @@ impl DiskOwner {
         self.restores > 0
     }
 
-    /// Returns a human-readable explanation of why the cluster `ours` is rejected.
+    /// Returns a human-readable explanation of why the cluster `ours` may not use this owner's disk or
+    /// bucket.
     pub fn refusal(self, ours: ClusterId) -> String {
         let how = if self.has_taken_over() { "was taken over by a restore, and " } else { "" };
         format!("it {how}belongs to another cluster ({}; this is {ours})", self.cluster)

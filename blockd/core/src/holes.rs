@@ -2,8 +2,8 @@
 //! (ADR 0019).
 //!
 //! Btrfs frees an extent only when no byte of it is in use, and it puts all records of one write into one
-//! extent. So a long record gets an extent of its own there before it is written. A short record is not
-//! punched, and counts as dead until its segment is compacted.
+//! extent. On btrfs, a long record is therefore given an extent of its own before it is written. A short
+//! record is not punched, and counts as dead space until its segment is compacted.
 
 use std::ops::Range;
 
@@ -20,8 +20,8 @@ pub enum HoleGranularity {
 }
 
 impl HoleGranularity {
-    /// Returns the range to allocate with a separate call before a record is written. The write that contains
-    /// the record begins at `write_offset`.
+    /// Returns the range to allocate with a separate call before a record is written, so that the record gets
+    /// its own file system extent. The write that contains the record begins at `write_offset`.
     ///
     /// The range includes the page of the header, so that a hard disk reads the record with one seek. Erasing
     /// overwrites the header, which moves that page to another extent. The last partial page belongs to the
@@ -35,7 +35,7 @@ impl HoleGranularity {
         Some(start..self.hole(place)?.end)
     }
 
-    /// Returns the range to punch after a record was erased.
+    /// Returns the range of the segment file in which to punch a hole after a record was erased.
     pub fn hole(self, place: Location) -> Option<Range<u32>> {
         if self == HoleGranularity::Extents && place.size < ALIGNED_BYTES_MIN {
             return None;

@@ -1,25 +1,25 @@
-//! The identity file: what makes a folder a disk of a cluster.
+//! The identity file, which marks a directory as a disk of a cluster.
 //!
 //! Each disk has one small file, which is written when the disk is formatted, and again only when a restore
-//! takes the disk over ([`crate::fence`]). It is binary because nobody should edit it: the certificates of
-//! all blocks depend on the id and the key. Its CRC distinguishes a damaged file from a different one. All
+//! takes the disk over ([`crate::fence`]). The file is binary because nobody should edit it: the certificates
+//! of all blocks depend on the id and the key. Its CRC distinguishes a damaged file from a different one. All
 //! integers are little-endian.
 //!
 //! ```text
 //! offset  size  field
 //!      0     8  magic "EGGSDISK"
-//!      8     4  format version; a newer one is refused before anything after it is looked at
+//!      8     4  format version; a newer version is rejected before any later field is read
 //!     12     4  length of the whole file in bytes, CRC included
-//!     16    16  id of the cluster that has formatted it; records have this one
+//!     16    16  id of the cluster that formatted the disk; record headers contain this id
 //!     32     8  block service id, never 0
 //!     40    32  secret key of the certificates
-//!     72     8  when it was formatted, nanoseconds since the Unix epoch
+//!     72     8  when the disk was formatted, nanoseconds since the Unix epoch
 //!     80     1  storage class, 2 and up
-//!     81     1  n: bytes of the failure domain, 1 to 64
-//!     82     n  failure domain it was formatted in, UTF-8 (for people: the configured one is what counts)
-//!   82+n    16  only in version 4: id of the cluster that has taken it over
+//!     81     1  n: length of the failure domain in bytes, 1 to 64
+//!     82     n  failure domain at formatting time, UTF-8 (informational: the configured one applies)
+//!   82+n    16  only in version 4: id of the cluster that has taken the disk over
 //!   98+n     4  only in version 4: that cluster's count of restores, never 0
-//!    end     4  CRC-32 (ISO-HDLC) of all the bytes before
+//!    end     4  CRC-32 (ISO-HDLC) of all preceding bytes
 //! ```
 
 use eggs_proto::limits::{CLASS_INLINE, FAILURE_DOMAIN_BYTES_MAX};
@@ -30,8 +30,8 @@ use crate::fence::DiskOwner;
 /// Version of the on-disk format. Version 3 has segments. Version 2, which had one file per block, is
 /// rejected, and so are newer versions.
 pub const DISK_FORMAT: u32 = 3;
-/// Version of the identity file of a disk that was taken over, which earlier releases must reject. The rest
-/// of the disk keeps [`DISK_FORMAT`].
+/// Format version of the identity file on a disk that a restored cluster has taken over. Earlier releases
+/// must reject such a disk. The disk's other files keep [`DISK_FORMAT`].
 const OWNED_FORMAT: u32 = 4;
 
 /// Name of the identity file in the folder of a disk.
@@ -62,7 +62,7 @@ pub struct Identity {
 }
 
 impl std::fmt::Debug for Identity {
-    /// Omits the key, because the output goes to logs.
+    /// Omits the secret key, because debug output goes to logs.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Identity")
             .field("cluster", &self.cluster)
@@ -159,8 +159,8 @@ impl Identity {
             return Err(IdentityError::Older { found: version });
         }
         let length = u32_at(bytes, 12).ok_or(damaged("it is truncated"))?;
-        // Ignore the zeros that remain if the takeover of a full disk was interrupted after extending the
-        // file for the owner.
+        // Ignore trailing zeros. A takeover of a full disk first extends the file to make space for the owner
+        // fields, and leaves these zeros if it is then interrupted.
         let bytes = bytes.strip_suffix(&[0; OWNER]).unwrap_or(bytes);
         if length as usize != bytes.len() || bytes.len() < FIXED + CRC {
             return Err(damaged("its size does not match its length field"));

@@ -14,33 +14,35 @@ use crate::record::Extent;
 /// Maximum number of blocks on one disk, regardless of memory, because compaction scans the whole index for
 /// each segment.
 pub const BLOCKS_PER_DISK_MAX: usize = 1 << 28;
-/// Lower bound on a disk's default block limit. Up to 0.3.0, this was the limit.
+/// Lower bound on the default limit for the number of blocks on a disk. Up to 0.3.0, this was the fixed
+/// limit.
 pub const BLOCKS_PER_DISK_DEFAULT: usize = 1 << 24;
-/// Lower bound on a disk's block limit with any setting.
+/// Lower bound on the limit for the number of blocks on a disk, however little index memory is configured.
 const BLOCKS_PER_DISK_MIN: usize = 1 << 10;
 /// Peak memory use for one block: its index entry, plus two journal entries while the journal is read.
 const PEAK_BYTES_PER_BLOCK: u64 = 128;
 /// Divisor for the default memory budget: at their peak, the indexes may use half of the host's memory.
 const MEMORY_PARTS: u64 = 2;
-/// Divisor for the compaction threshold: a segment is compacted when at least half of it is dead.
+/// Divisor for the compaction threshold: a segment is compacted when erased blocks occupy at least half of
+/// it.
 const DEAD_SHARE: u64 = 2;
-/// Divisor for the compaction threshold on a full or idle disk: a segment is compacted when an eighth of it
-/// is dead.
+/// Divisor for the compaction threshold on a full or idle disk: a segment is compacted when erased blocks
+/// occupy an eighth of it.
 const DEAD_SHARE_EAGER: u64 = 8;
-/// Minimum number of dead bytes for a segment to be worth compacting.
+/// Minimum space that erased blocks must occupy in a segment for it to be worth compacting.
 const DEAD_BYTES_MIN: u64 = 1 << 20;
 
-/// Returns the block limit for each of `disks` disks whose indexes share `budget` bytes, or by default a
-/// share of the host's memory.
+/// Returns the maximum number of blocks on each of `disks` disks, whose indexes share `budget` bytes of
+/// memory. Without a `budget`, they share a fraction of the host's memory.
 pub fn blocks_max(budget: Option<u64>, host_bytes: u64, disks: usize) -> usize {
     let bytes = budget.unwrap_or(host_bytes / MEMORY_PARTS) / disks.max(1) as u64;
     let least = if budget.is_some() { BLOCKS_PER_DISK_MIN } else { BLOCKS_PER_DISK_DEFAULT };
     usize::try_from(bytes / PEAK_BYTES_PER_BLOCK).unwrap_or(usize::MAX).clamp(least, BLOCKS_PER_DISK_MAX)
 }
 
-/// Returns the free bytes that a disk reports. The value falls to zero over the last tenth of the disk's
-/// block limit, so placement avoids the disk like a full one. A sudden drop would make the janitor move
-/// blocks away and back forever.
+/// Returns the free bytes that a disk reports. The value falls gradually to zero as the disk uses up the last
+/// tenth of its limit on the number of blocks, so placement avoids the disk like a full one. A sudden drop
+/// would make the janitor move blocks away and back forever.
 pub fn offered_bytes(available_bytes: u64, blocks: u64, blocks_max: u64) -> u64 {
     let tenth = (blocks_max / 10).max(1);
     let left = blocks_max.saturating_sub(blocks).min(tenth);
@@ -68,11 +70,12 @@ pub struct SegmentUse {
     pub live_blocks: u32,
     /// Total size of the records of the live blocks.
     pub live_bytes: u64,
-    /// The bytes of the segment on the disk, without its holes.
+    /// The disk space that the segment occupies, in bytes. Punched holes are excluded.
     pub disk_bytes: u64,
     /// Whether the segment is sealed, so that no more records are appended to it.
     pub sealed: bool,
-    /// The segment's dead bytes when compaction last failed to empty it.
+    /// The space that erased blocks occupied in the segment (its dead bytes) when compaction last failed to
+    /// empty it.
     stuck_at: Option<u64>,
     /// The bytes of holes that the file system may not have freed ([`Index::punched`]).
     doubtful_bytes: u64,
@@ -84,11 +87,11 @@ impl SegmentUse {
         self.disk_bytes.saturating_sub(self.live_bytes)
     }
 
-    /// Returns whether compaction would free enough space for the bytes that it must copy. If `is_eager` is
-    /// set, a smaller gain is enough.
+    /// Returns whether compaction would free enough space to justify the bytes that it must copy. If
+    /// `is_eager` is set, a smaller gain is enough.
     ///
-    /// Most doubtful holes (see `doubtful_bytes`) are in fact free, so they justify a compaction only if it
-    /// copies no more than their size.
+    /// Most holes that the file system may not have freed (`doubtful_bytes`) are in fact free, so they
+    /// justify a compaction only if it copies no more than their size.
     pub fn is_wasteful(&self, is_eager: bool) -> bool {
         let dead = self.dead_bytes();
         let is_enough =
@@ -151,7 +154,7 @@ impl Index {
         }
     }
 
-    /// Changes the space that a segment takes on the disk.
+    /// Adds `bytes`, which may be negative, to the recorded disk usage of a segment.
     pub fn grow(&mut self, segment: u32, bytes: i64) {
         let used = self.segments.entry(segment).or_default();
         let before = used.disk_bytes;
@@ -163,7 +166,8 @@ impl Index {
     ///
     /// A file system that frees only whole extents does not free the hole if its record shares an extent with
     /// other records. That happens to records from earlier releases, and in segments that were copied or
-    /// defragmented. No unprivileged call reveals this, so the hole counts as doubtful.
+    /// defragmented. No unprivileged call reveals whether the space was freed, so the hole is counted as
+    /// possibly still allocated (doubtful).
     pub fn punched(&mut self, segment: u32, bytes: u32, freeing: HoleGranularity) {
         self.grow(segment, -i64::from(bytes));
         if freeing == HoleGranularity::Extents {
@@ -171,8 +175,8 @@ impl Index {
         }
     }
 
-    /// Sets the space of a segment from its file's length and allocated bytes. Space after the end does not
-    /// count, because XFS preallocates it and reclaims it automatically.
+    /// Sets the disk usage of a segment from its file's length and allocated bytes. Space beyond the end of
+    /// the file does not count, because XFS preallocates it and reclaims it automatically.
     pub fn measured_file(
         &mut self,
         segment: u32,
@@ -186,7 +190,7 @@ impl Index {
         }
     }
 
-    /// Sets the measured space of a segment.
+    /// Sets the disk usage of a segment to a measured value.
     pub fn measured(&mut self, segment: u32, disk_bytes: u64) {
         let used = self.segments.entry(segment).or_default();
         self.disk_bytes = (self.disk_bytes - used.disk_bytes).saturating_add(disk_bytes);
@@ -210,7 +214,8 @@ impl Index {
         before - self.blocks.len()
     }
 
-    /// Marks a segment that could not be emptied. It is left alone until more of it is dead.
+    /// Records that compaction could not empty a segment. The segment is not compacted again until more of
+    /// its blocks have been erased.
     pub fn stuck(&mut self, segment: u32) {
         if let Some(used) = self.segments.get_mut(&segment) {
             used.stuck_at = Some(used.dead_bytes());
@@ -251,8 +256,8 @@ impl Index {
         }
     }
 
-    /// Returns the sealed segment that frees the most space for the bytes that must be copied, if any is
-    /// worth compacting. An empty segment comes first, then the segment with the largest dead fraction.
+    /// Returns the sealed segment whose compaction frees the most space per byte copied, if any is worth
+    /// compacting. An empty segment comes first, then the segment with the largest fraction of erased data.
     /// `is_eager` means that the disk is full or idle.
     pub fn victim(&self, is_eager: bool) -> Option<u32> {
         let worth = |used: &SegmentUse| {

@@ -8,11 +8,12 @@
 //! integers are little-endian.
 //!
 //! ```text
-//! head, 32 bytes:   "EGGSJRNL"  u32 format version  u32 zero  u64 block service id  u32 zero  u32 CRC of the 28 before
+//! head, 32 bytes:   "EGGSJRNL"  u32 format version  u32 zero  u64 block service id  u32 zero
+//!                   u32 CRC of the preceding 28 bytes
 //! entry, 32 bytes:  u8 kind  [3] zeros  u32 segment  u64 block  u32 offset  u32 size  u32 crc
-//!                   u32 CRC of the 28 before, begun with the entry's number in the file
-//! kinds:            1 the block lies here   2 the block that lay here is erased
-//!                   3 the segment is sealed: all of its blocks were told before (no block, offset, size, crc)
+//!                   u32 CRC of the preceding 28 bytes, seeded from the entry's number in the file
+//! kinds:            1 the block is stored at this location   2 the block at this location was erased
+//!                   3 the segment is sealed: earlier entries list all its blocks (no block, offset, size, crc)
 //!                   4 the segment is removed
 //! ```
 
@@ -21,7 +22,7 @@ use eggs_proto::{BlockId, BlockServiceId};
 use crate::identity::DISK_FORMAT;
 use crate::index::Location;
 
-/// The size of the head and of each entry.
+/// The size of the journal's header and of each entry.
 pub const ENTRY_BYTES: usize = 32;
 
 const MAGIC: [u8; 8] = *b"EGGSJRNL";
@@ -35,7 +36,7 @@ pub enum Entry {
     Removed { segment: u32 },
 }
 
-/// How a journal ends.
+/// The condition in which the end of a journal was found: valid up to some length, or damaged before that.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum End {
     /// The valid part of the journal has this length in bytes. Anything that follows was never made durable.
@@ -100,8 +101,8 @@ impl Entry {
     }
 }
 
-/// Calls `entry` for each entry of a journal in order, and returns how the journal ends. Returns `None` if
-/// the header is not valid for this disk.
+/// Calls `entry` for each entry of a journal in order, and returns where the valid entries end, or that the
+/// journal is damaged. Returns `None` if the header is not valid for this disk.
 pub fn read(bytes: &[u8], service: BlockServiceId, mut entry: impl FnMut(Entry)) -> Option<End> {
     let (all, rest) = bytes.as_chunks::<ENTRY_BYTES>();
     let (first, all) = all.split_first()?;

@@ -1,20 +1,21 @@
 //! Decides which of the copies of a cluster may change a bucket (BL-13).
 //!
 //! Copies have the same id and keys, allocate the same block ids, and disagree on what is garbage. They
-//! differ in the *birthmarks* (fingerprints) of their data directories. The object `owner` lists the
-//! fingerprints of one registry, and is updated as the registry's hosts are replaced one by one.
+//! differ in the fingerprints of their data directories. The object `owner` lists the fingerprints of one
+//! registry, and is updated as the registry's hosts are replaced one by one.
 //!
-//! An image of a machine has the same fingerprints. So the object also records the registry's latest *reign*
-//! (leader epoch), which an older image lacks.
+//! A cloned image of a machine has the same fingerprints as the original. The object therefore also records
+//! the registry's latest leader epoch, which an older image lacks.
 
 use std::collections::BTreeSet;
 
 use eggs_proto::{leader_epochs, pb, tiers};
 
 const HEADER: &str = "EggsFS owner 1";
-/// Maximum number of fingerprints in the object `owner`. The fingerprints of the earliest hosts are dropped.
+/// Maximum number of data directory fingerprints in a bucket's `owner` object. The fingerprints of the
+/// earliest hosts are dropped.
 const MARKS_MAX: usize = 64;
-/// Maximum size of the object `owner`.
+/// Maximum size of a bucket's `owner` object.
 pub const OWNER_BYTES_MAX: u64 = 4096;
 
 /// Whether a cluster may modify a bucket.
@@ -27,12 +28,14 @@ pub enum Ownership {
     Foreign,
 }
 
-/// Returns as many of the fingerprints from [`tiers::birthmarks`] as fit in the object `owner`.
+/// Returns as many of the data directory fingerprints from [`tiers::birthmarks`] as fit in a bucket's `owner`
+/// object.
 pub fn birthmarks(map: &pb::ClusterMapReply) -> BTreeSet<u64> {
     tiers::birthmarks(map).iter().map(|mark| mark.birthmark).take(MARKS_MAX).collect()
 }
 
-/// Compares the object `owner`, if it exists, with the fingerprints and leader epochs of this cluster.
+/// Decides whether this cluster may modify a bucket, by comparing the bucket's `owner` object, if it exists,
+/// with this cluster's data directory fingerprints and leader epochs.
 pub fn decide(owner: Option<&str>, ours: &BTreeSet<u64>, reigns: &[pb::Reign]) -> Ownership {
     let mark = |line: &str| u64::from_str_radix(line.strip_prefix("registry ")?, 16).ok();
     let listed = owner.unwrap_or_default().lines().filter_map(mark).collect::<Vec<_>>();
@@ -53,8 +56,9 @@ pub fn decide(owner: Option<&str>, ours: &BTreeSet<u64>, reigns: &[pb::Reign]) -
     Ownership::Claim(format!("{HEADER}\n{}", lines.concat()))
 }
 
-/// Returns the text of the object `conflict`, which is written after two clusters have written the same
-/// block. The object stops both clusters, because an image of a disk has the same fingerprints.
+/// Returns the text of a bucket's `conflict` object, which is written after two copies of a cluster have
+/// written the same block. The object stops both copies from modifying the bucket, because a copy made from a
+/// disk image has the same fingerprints as the original.
 pub fn disputed(block: u64) -> String {
     format!("EggsFS conflict 1\nblock {block:016x}\n")
 }
@@ -64,9 +68,9 @@ pub fn stamped(text: String, restores: u32) -> String {
     if restores == 0 { text } else { format!("{text}restores {restores}\n") }
 }
 
-/// Returns whether the object `owner` or `conflict` was written by a cluster from which the bucket was taken
-/// over. An outdated object counts as missing, so neither an interrupted takeover nor a late write by an old
-/// host locks out the restored cluster.
+/// Returns whether a bucket's `owner` or `conflict` object was written by a previous owner, from which a
+/// restored cluster has taken the bucket over. An outdated object counts as missing, so neither an
+/// interrupted takeover nor a late write by an old host locks out the restored cluster.
 pub fn is_outdated(text: &str, restores: u32) -> bool {
     let stamp = text.lines().find_map(|line| line.strip_prefix("restores ")?.parse().ok());
     stamp.unwrap_or(0) < restores

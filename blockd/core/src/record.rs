@@ -40,15 +40,15 @@ use crate::identity::{DISK_FORMAT, Identity};
 
 /// Size of a record's header.
 pub const RECORD_HEADER_BYTES: usize = 64;
-/// Alignment of records. It keeps a header within one sector, and gives a block of one KiB an overhead of 128
-/// bytes instead of a page.
+/// Alignment of records in a segment. This alignment keeps a header within one sector, and gives a block of
+/// one KiB an overhead of 128 bytes instead of a page.
 pub const RECORD_ALIGN: u32 = 64;
 /// Number of bytes that one checksum covers. A cell has at least 4 KiB, so even the smallest read fetches no
 /// byte that it does not return. The checksums take a thousandth of the data.
 pub const PAGE_BYTES: u32 = 4096;
 /// Minimum size of a block whose bytes are aligned to a page of the file. Alignment helps because cells are
-/// read page by page and holes consist of whole pages. It wastes at most a sixteenth. For smaller blocks it
-/// would cost more than it gains.
+/// read page by page and holes consist of whole pages. The padding wastes at most a sixteenth of the block's
+/// size. For smaller blocks, alignment would cost more than it gains.
 pub const ALIGNED_BYTES_MIN: u32 = 64 << 10;
 /// Maximum size of a segment. At this size offsets fit in 32 bits, the largest block fits many times, a 20 TB
 /// disk has 20,000 segments, which can be listed quickly, and compacting a segment takes seconds
@@ -75,7 +75,7 @@ pub enum Kind {
 pub struct Record {
     pub kind: Kind,
     pub block: BlockId,
-    /// The block's size, from 1 to [`BLOCK_BYTES_MAX`], or 0 for a seal.
+    /// The block's size, from 1 to [`BLOCK_BYTES_MAX`], or 0 for the record that seals a segment.
     pub size: u32,
     /// CRC-32 of the block's bytes.
     pub crc: u32,
@@ -91,7 +91,8 @@ pub enum RecordError {
     Newer(u16),
 }
 
-/// The fields that all headers of one disk share, and the key for their hashes.
+/// The fields that all record headers of one disk share, and the key with which those headers are
+/// authenticated.
 #[derive(Clone, Copy)]
 pub struct Seal<'a> {
     pub key: &'a mac::Key,
@@ -100,7 +101,7 @@ pub struct Seal<'a> {
 }
 
 impl std::fmt::Debug for Seal<'_> {
-    /// Omits the key.
+    /// Omits the secret key from debug output.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Seal").field("service", &self.service).finish_non_exhaustive()
     }
@@ -186,14 +187,15 @@ impl Record {
     }
 }
 
-/// Returns whether the bytes could be the start of a header. This is a quick check before the hash is
-/// computed.
+/// Returns whether the bytes could be the start of a record header. This is a quick check before the header's
+/// keyed hash is computed.
 pub fn looks_like_a_header(bytes: &[u8]) -> bool {
     bytes.starts_with(&MAGIC)
 }
 
 fn mac_of(bytes: &[u8; RECORD_HEADER_BYTES], key: &mac::Key, segment: u32, offset: u64) -> [u8; 8] {
-    // The message is not 25 bytes long, so it never equals the message of a certificate.
+    // Certificates use the same key, but sign 25-byte messages. This message has a different length, so it
+    // can never be mistaken for a certificate's.
     let mut message = [0; MAC_AT + 12];
     message[..MAC_AT].copy_from_slice(&bytes[..MAC_AT]);
     message[MAC_AT..MAC_AT + 4].copy_from_slice(&segment.to_le_bytes());
@@ -270,7 +272,8 @@ fn page_seed(block: BlockId, page: u32) -> u32 {
 /// Extends an ordinary CRC-32 over whole pages, starting at page `first`, using only their stored checksums.
 pub fn crc_of_pages(crc: u32, block: BlockId, first: u32, sums: &[u8]) -> u32 {
     (first..).zip(sums.as_chunks::<4>().0).fold(crc, |crc, (page, stored)| {
-        // A CRC is linear in its initial value, so the page's seed cancels out.
+        // A CRC is linear in its initial value, so the page checksum's seed can be cancelled out and replaced
+        // with the running CRC.
         let shifted = (crc ^ page_seed(block, page)).to_le_bytes().into_iter().zip(&PAGE_SHIFT);
         shifted.fold(u32::from_le_bytes(*stored), |sum, (byte, table)| sum ^ table[usize::from(byte)])
     })
@@ -281,7 +284,8 @@ pub fn crc_of_pages(crc: u32, block: BlockId, first: u32, sums: &[u8]) -> u32 {
 static PAGE_SHIFT: [[u32; 256]; 4] = {
     const POLYNOMIAL: u32 = 0xedb8_8320;
     let mut tables = [[0; 256]; 4];
-    // The highest bit represents x^0. Each lower bit's value is the previous value shifted once more.
+    // In this bit-reflected polynomial, the highest bit represents x^0. The table value for each lower bit is
+    // the previous bit's value shifted once more.
     let mut shifted = 1_u32 << 31;
     let mut step = 0;
     let mut of_bits = [0; 32];

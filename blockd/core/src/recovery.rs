@@ -111,7 +111,8 @@ impl Recovery {
         self.highest.saturating_add(1)
     }
 
-    /// Adds the results of a walk over a segment, and returns the records that must be erased.
+    /// Adds the records that a scan (walk) of a segment has found, and returns the records that must be
+    /// erased.
     ///
     /// `is_whole` reads a record, in this segment or another one, and returns whether its header matches the
     /// block and all its bytes and checksums are correct. It returns `None` if the record cannot be read now,
@@ -170,12 +171,12 @@ impl Recovery {
     }
 }
 
-/// The results of a walk over a segment.
+/// The results of scanning a segment from record header to record header.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Walk {
-    /// The offset and header of every record, without the seal.
+    /// The offset and header of every record, except the final record that seals the segment.
     pub records: Vec<(u32, Record)>,
-    /// Whether the segment ends with a seal.
+    /// Whether the segment ends with a seal record, which marks it as complete.
     pub sealed: bool,
     /// The offset at which the last record ends.
     pub end: u32,

@@ -1,26 +1,29 @@
-//! Tracks whether a disk accepts writes: a failed write marks the disk, and a successful probe clears the
-//! mark (BL-16).
+//! Tracks whether a disk accepts writes: a failed write marks the disk as failing, and a successful test
+//! write (probe) clears that mark (BL-16).
 
 use std::time::Duration;
 
 use eggs_proto::Time;
 
-/// The pause before the first probe. It doubles whenever writes fail again, so that a drive that passes only
-/// the probes stays marked.
+/// The pause between a write failure and the first test write (probe). The pause doubles whenever writes fail
+/// again, so that a drive on which only the probes succeed stays marked as failing.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 const PAUSE_MAX: Duration = Duration::from_secs(300);
-/// The pause before a failed probe is repeated.
+/// The pause before a failed test write (probe) is repeated.
 const PROBE_AGAIN: Duration = Duration::from_secs(2);
 
-/// The write failures and the probe schedule of one disk. All times come from a monotonic clock.
+/// The write failures of one disk, and the schedule of the test writes (probes) that check for its recovery.
+/// All times come from a monotonic clock.
 #[derive(Debug, Default)]
 pub struct WriteHealth {
-    /// The error that marked the disk, and the time at which the next probe is due.
+    /// The write error that marked the disk as failing, and the time at which the next test write (probe) is
+    /// due.
     mark: Option<(String, Time)>,
-    /// The previous pause, and the time at which a successful probe ended it.
+    /// The length of the previous pause in writing, and the time at which a successful test write (probe)
+    /// ended it.
     last: Option<(Duration, Time)>,
     pause: Duration,
-    /// Number of failed writes since the disk was marked.
+    /// Number of failed writes since the disk was marked as failing.
     open: u64,
     overcome: u64,
 }
@@ -36,7 +39,7 @@ impl WriteHealth {
         self.mark = Some((error.to_owned(), now.saturating_add(self.pause)));
     }
 
-    /// Returns the error that marked the disk, if it is marked.
+    /// Returns the write error that marked the disk as failing, or `None` if the disk accepts writes.
     pub fn error(&self) -> Option<&str> {
         self.mark.as_ref().map(|(error, _)| error.as_str())
     }
@@ -57,7 +60,8 @@ impl WriteHealth {
         self.overcome += std::mem::take(&mut self.open);
     }
 
-    /// Returns the number of failed writes that were followed by a successful probe.
+    /// Returns the number of failed writes from which the disk recovered, as shown by a later successful test
+    /// write (probe).
     pub fn overcome(&self) -> u64 {
         self.overcome
     }

@@ -58,7 +58,8 @@ pub(crate) async fn read(
         Ok((_, pieces)) => pieces,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(BackupObjectLookup::Missing),
         Err(error) if error.kind() == ErrorKind::Away => return Err(error),
-        // Servers refuse a range of an empty object, each in its own way.
+        // The error may only mean that the object is empty. Servers reject a range read of an empty object,
+        // each with a different error.
         Err(error) => match objects.head(&path).await? {
             Some(object) if object.size == 0 => Vec::new(),
             _ => return Err(error),

@@ -37,11 +37,11 @@ const FINGERPRINT_CONTEXT: &str = "EggsFS 2026-12-31 fingerprint of a bucket";
 /// Domain separation tags: the first byte of the input that is hashed under the root key.
 const FOR_KEY: u8 = 0;
 const FOR_CRC: u8 = 1;
-/// The lower half of the id of every encrypted prefix.
+/// The lower 32 bits of the block service id of every encrypted bucket prefix.
 const ENCRYPTED_ID: u64 = 0xec0d_edec;
 const LOWER_HALF: u64 = 0xffff_ffff;
 
-/// The coding of all objects below one prefix.
+/// The encoding, plain or encrypted, of all objects below one bucket prefix.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Coding {
     /// The root key, or `None` if the objects are not encrypted.
@@ -59,8 +59,8 @@ fn derive(context: &str, key: &BucketKey, service: BlockServiceId) -> [u8; 32] {
     blake3::derive_key(context, &[&key.0[..], &service.0.to_le_bytes()].concat())
 }
 
-/// Returns the identity for an unused prefix, which is encrypted if there is a key. Every host computes the
-/// same identity.
+/// Returns the block service identity for an unused bucket prefix. The prefix is encrypted if there is a key.
+/// Every host computes the same identity.
 pub(super) fn new_identity(cluster: ClusterId, address: &str, key: Option<&BucketKey>) -> BucketIdentity {
     let plain = mac::bucket_id(cluster, address);
     let service = key.map_or(plain, |_| BlockServiceId((plain.0 & !LOWER_HALF) | ENCRYPTED_ID));
@@ -79,7 +79,8 @@ fn chunk_count(size: u64) -> u64 {
 }
 
 impl Coding {
-    /// Returns the coding for an identity. A plain prefix stays plain even if a key is set.
+    /// Returns the object encoding for the bucket prefix with this identity. An unencrypted prefix stays
+    /// unencrypted even if a key is set.
     pub fn of(identity: &BucketIdentity, key: Option<&BucketKey>) -> Result<Coding, Unusable> {
         let expected = match identity.fingerprint {
             Some(expected) => expected,
@@ -166,7 +167,7 @@ struct ChunkCipher {
     key: Box<LessSafeKey>,
     /// The size of the object's contents.
     size: u64,
-    /// The chunks that are still to come.
+    /// The numbers of the chunks that have yet to be processed.
     numbers: Range<u64>,
     filling: Vec<u8>,
 }
@@ -220,7 +221,8 @@ impl ChunkCipher {
 pub(crate) struct Encoder(Option<ChunkCipher>);
 
 impl Encoder {
-    /// Returns the next bytes of the object. The last piece of the contents completes it.
+    /// Encodes the next piece of the contents, and returns the object bytes that are ready. The last piece
+    /// completes the object.
     pub fn push(&mut self, mut piece: Bytes) -> eggs_cloud::Result<Vec<Bytes>> {
         let Some(chunks) = &mut self.0 else { return Ok(vec![piece]) };
         let failed = || eggs_cloud::Error::new(ErrorKind::Refused, "cannot get random bytes for encryption");

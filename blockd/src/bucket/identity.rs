@@ -55,7 +55,7 @@ pub(crate) async fn read(objects: &eggs_cloud::Bucket) -> Result<BucketIdentity,
     BucketIdentity::decode(&text.ok_or(Unusable::NoIdentity)?).ok_or(Unusable::Unknown)
 }
 
-/// Replaces the identity.
+/// Replaces the bucket's `identity` object.
 pub(crate) async fn write(objects: &eggs_cloud::Bucket, identity: &BucketIdentity) -> eggs_cloud::Result<()> {
     objects.within(PROBE_TIMEOUT).put(IDENTITY, vec![identity.encode().into()], &Metadata::new()).await
 }

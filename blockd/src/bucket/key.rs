@@ -70,8 +70,8 @@ fn read(path: &Path) -> std::io::Result<Vec<u8>> {
     Ok(text)
 }
 
-/// Returns the number of distinct values, or of distinct differences between neighbouring values if that is
-/// smaller.
+/// Measures how random a key looks. Returns the number of distinct values, or of distinct differences between
+/// neighbouring values if that is smaller.
 fn variety(values: &[u8], mask: u8) -> usize {
     let steps = values.windows(2).map(|pair| pair[1].wrapping_sub(pair[0]) & mask);
     BTreeSet::from_iter(values).len().min(steps.collect::<BTreeSet<_>>().len())

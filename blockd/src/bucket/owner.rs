@@ -21,8 +21,8 @@ const OWNER: &str = "owner";
 const CONFLICT: &str = "conflict";
 const FOREIGN: &str = "another copy of this cluster has used the bucket: see `eggsctl doctor`";
 
-/// Returns the names of the `conflict` and `owner` objects that predate the takeover with the given restore
-/// count.
+/// Returns the names of the bucket's `conflict` and `owner` objects if they were written before a restored
+/// cluster took the bucket over. `restores` is that cluster's restore count.
 pub(crate) async fn outdated(
     objects: &eggs_cloud::Bucket,
     restores: u32,
@@ -36,8 +36,8 @@ pub(crate) async fn outdated(
 }
 
 impl BucketBlockService {
-    /// Stores the cluster fingerprints and leader epochs from `map`. Keeps the known ones if the map has no
-    /// fingerprints, as is the case with a new leader's map.
+    /// Stores the registry's data directory fingerprints and leader epochs from `map`. Keeps the previous
+    /// values if the map has no fingerprints, as is the case with a new leader's map.
     pub(super) fn update_fingerprints(&self, map: &pb::ClusterMapReply) {
         let marks = birthmarks(map);
         if !marks.is_empty() {
@@ -89,7 +89,8 @@ impl BucketBlockService {
                 is_foreign.then(|| FOREIGN.to_owned())
             }
             BucketStanding::TakenOver(why) => Some(why),
-            // Store the reason now, so that `note_foreign` sees no change and does not log an error.
+            // Store the reason why the bucket is read-only now, so that `note_foreign` sees no change and
+            // does not log an error.
             BucketStanding::Borrowed => {
                 Some(self.state.lock().foreign.insert(eggs_proto::backups::READ_ONLY.to_owned()).clone())
             }

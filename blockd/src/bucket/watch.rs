@@ -24,20 +24,20 @@ use super::key::KEY;
 use super::{BLOCKS, BucketBlockService, BucketKey, Coding, owner};
 
 const FAILURE_DOMAIN: &str = "cloud";
-/// Interval between reads of the identity and the owner while the bucket is reachable. These reads cost a few
-/// dollars a year. `POLL_INTERVAL_WHILE_DOWN` applies while the bucket is down.
+/// Interval between reads of the bucket's `identity` and `owner` objects while the bucket is reachable. These
+/// reads cost a few dollars a year. `POLL_INTERVAL_WHILE_DOWN` applies while the bucket is down.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(10);
 const POLL_INTERVAL_WHILE_DOWN: Duration = Duration::from_secs(1);
-/// Minimum interval between two counts of the blocks. The interval is also at least `COUNT_PAUSE_PER_PAGE`
-/// for each page of the listing.
+/// Minimum interval between two listings that count the bucket's blocks. The interval is also at least
+/// `COUNT_PAUSE_PER_PAGE` for each page of the listing.
 const COUNT_PAUSE_MIN: Duration = Duration::from_secs(60);
 const COUNT_PAUSE_PER_PAGE: Duration = Duration::from_secs(10);
-/// Initial pause between checks for old object versions. The pause doubles, up to `VERSIONS_PAUSE_MAX`, while
-/// the result stays the same.
+/// Initial pause between checks of whether the bucket retains old versions of erased objects. The pause
+/// doubles, up to `VERSIONS_PAUSE_MAX`, while the result stays the same.
 const VERSIONS_PAUSE_MIN: Duration = Duration::from_secs(1);
 const VERSIONS_PAUSE_MAX: Duration = Duration::from_secs(300);
-/// Number of blocks that lengthens the pause between checks for old versions by one second, because a check
-/// may list all blocks.
+/// The pause between checks for old object versions grows by one second for every this many blocks in the
+/// bucket, because a check may list all blocks.
 const VERSIONS_PER_SECOND: u64 = 100;
 
 /// The expected values against which the object `identity` is checked.
@@ -51,14 +51,15 @@ pub(super) struct ExpectedIdentity {
     key: Option<BucketKey>,
 }
 
-/// Ownership of a bucket that this cluster knows.
+/// Whether this cluster owns a bucket that it knows, has lost the bucket to a restored cluster, or may only
+/// read it.
 #[derive(Debug)]
 pub(super) enum BucketStanding {
     /// This cluster owns the bucket. `restores` is the restore count in the bucket's identity.
     Ours { restores: u32 },
-    /// A restore has taken the bucket from this cluster. Holds a human-readable explanation.
+    /// A restored cluster has taken the bucket over from this cluster. Holds a human-readable explanation.
     TakenOver(String),
-    /// This cluster is a read-only restore.
+    /// This cluster was restored in read-only mode, so it reads the bucket without owning it.
     Borrowed,
 }
 
@@ -127,7 +128,8 @@ impl BucketBlockService {
         if let Some(known) = known {
             let mut state = self.state.lock();
             (state.used_bytes, state.blocks) = (known.used_bytes, known.blocks);
-            // A bucket at a new address may be a copy of a bucket that other hosts still serve.
+            // If the bucket's address has changed, do not serve it until the cluster accepts it, because it
+            // may be a copy of a bucket that other hosts still serve.
             state.refused_until = (known.path != path).then(Instant::now);
         }
         let key = known
@@ -170,7 +172,8 @@ impl BucketBlockService {
         }
     }
 
-    /// Reads the identity, and takes the bucket over if this cluster was restored from its owner (BK-5).
+    /// Reads the bucket's `identity` object, and takes the bucket over if this cluster was restored from the
+    /// cluster that owns it (BK-5).
     pub(super) async fn check_identity(&self) -> Result<BucketStanding, Unusable> {
         let expected =
             self.expected.get().ok_or_else(|| Unusable::Failed("it is being opened".to_owned()))?;
@@ -253,7 +256,7 @@ impl BucketBlockService {
                 Ok(OldVersions::Freed) => pb::ErasedBlocks::Freed,
                 Ok(OldVersions::PerhapsKept) => pb::ErasedBlocks::PerhapsKept,
                 Ok(OldVersions::Kept) => pb::ErasedBlocks::Kept,
-                // `poll_owner` reports an unreachable bucket.
+                // Keep the previous result. If the bucket is unreachable, `poll_owner` reports that.
                 Err(_) => before,
             };
             self.state.lock().erased_blocks = found;

@@ -1,5 +1,5 @@
-//! Takes over a disk of the cluster from which this one was restored, if the disk was not available to the
-//! restore itself (BK-5).
+//! Lets a restored cluster take over a disk of the original cluster later, if the disk was not available
+//! during the restore itself (BK-5).
 
 use eggs_blockd_core::DiskOwner;
 use eggs_blockd_core::fence::{FenceDecision, decide, is_listed};
@@ -39,8 +39,8 @@ impl Disk {
         taken == Ok(true)
     }
 
-    /// Takes over a missing disk of a running service, and then serves it. Returns immediately if the disk is
-    /// already being checked.
+    /// Takes a disk over from another cluster while the service is running, and then starts serving it.
+    /// Returns immediately if the disk is already being checked.
     pub(crate) fn take_over_and_serve(&self, map: &pb::ClusterMapReply) {
         if !self.begin_check() {
             return;
@@ -51,7 +51,7 @@ impl Disk {
         self.end_check();
     }
 
-    /// Returns the reason why a disk that this cluster should take over is still foreign.
+    /// Returns the reason why a disk that this cluster should take over still belongs to another cluster.
     pub(crate) fn not_taken_over(&self) -> Option<String> {
         self.state.lock().not_taken_over.clone()
     }

@@ -31,8 +31,8 @@ pub enum Vacant {
 pub(crate) struct QueryingProcess {
     /// The address that this process registers.
     pub address: String,
-    /// The time of this process's first query, by the registry's clock. A disk that has sent no heartbeat
-    /// since then may have been on this host.
+    /// The time of this process's first query about missing disks, by the registry's clock. A disk that has
+    /// sent no heartbeat since then may have been on this host.
     pub since: u64,
 }
 
@@ -62,8 +62,8 @@ pub(crate) struct DiskSite<'a> {
 pub(crate) enum RememberedDisk<'a> {
     /// No disk is missing from this path.
     Nothing,
-    /// A disk either was at this path, or is at the same path on another host. In the latter case the cluster
-    /// will soon receive a heartbeat from that host.
+    /// The cluster cannot tell yet whether a disk was at this path, or is at the same path on another host.
+    /// In the latter case the cluster will soon receive a heartbeat from that host.
     Unclear,
     /// The disk that was at this path, or the most recent one if there were several.
     Disk(&'a pb::BlockServiceInfo),
@@ -86,8 +86,9 @@ impl DiskSite<'_> {
 }
 
 impl Disk {
-    /// Returns whether the process keeps running without the disk, even if it has no other disk, because the
-    /// disk may come back or is new. All other problems need an administrator.
+    /// Returns whether the process should keep running and wait for this disk, even if it has no other disk,
+    /// because `problem` shows that the disk may come back or is new. All other problems need an
+    /// administrator.
     pub fn is_waited_for(&self, problem: &OpenProblem) -> bool {
         match self.config.vacant {
             Vacant::Format => false,
@@ -127,7 +128,8 @@ impl Disk {
             Vacant::Format | Vacant::Lost => (false, &[][..]),
         };
         if asks {
-            // An administrator has forgotten or replaced the disk, or it is now in another host.
+            // A disk is no longer expected at this path if an administrator has made the cluster forget it or
+            // has replaced it, or if it is now in another host.
             let is_given_up = |id: BlockServiceId| {
                 let info = map.block_services.iter().find(|info| info.id == id.0);
                 replaced.contains(&id) || info.is_none_or(|info| asker.is_elsewhere(info))

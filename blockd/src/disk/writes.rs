@@ -1,5 +1,5 @@
-//! Tracks the writes to a disk: a failure marks the disk until a probe succeeds (BL-16), and changes
-//! increment its counter (BL-15).
+//! Tracks the writes to a disk. A failed write marks the disk as failing until a test write (probe) succeeds
+//! (BL-16), and changes increment the disk's change counter (BL-15).
 
 use std::sync::LazyLock;
 use std::sync::atomic::Ordering;
@@ -17,7 +17,7 @@ impl Disk {
     pub(crate) fn write_fault(&self, error: &StoreError) -> Refusal {
         if matches!(error, StoreError::Io { .. }) {
             match error.code() {
-                // `fault` counts this error.
+                // Only mark the disk as failing, because `fault` adds this error to the I/O error count.
                 BlockError::Io => self.mark(&error.to_string()),
                 BlockError::ReadOnly => self.count_and_mark(&error.to_string()),
                 _ => {}
@@ -39,8 +39,8 @@ impl Disk {
         state.writes.write_failed(error, STOPWATCH.now());
     }
 
-    /// Marks the disk if its file system has stopped accepting writes, and probes a marked disk when a probe
-    /// is due. This function may block.
+    /// Marks the disk as failing if its file system has stopped accepting writes. If the disk is already
+    /// marked and a test write (probe) is due, performs that write. This function may block.
     pub(super) fn check_writes(&self, store: &Store) {
         let (is_marked, is_due) = {
             let writes = &self.state.lock().writes;
@@ -60,7 +60,7 @@ impl Disk {
         self.store().is_ok_and(|store| store.has_uncounted_changes())
     }
 
-    /// Increments the disk's counter. This function may block.
+    /// Increments the disk's change counter. This function may block.
     pub(crate) fn raise_counter(&self) {
         if let Ok(store) = self.store()
             && let Err(error) = store.raise_counter()

@@ -69,12 +69,13 @@ impl OfflineBucket {
     pub fn take_over(&self, new: DiskOwner) -> BoxFuture<'_, Result<(), OfflineError>> {
         Box::pin(async move {
             let restores = self.write_owner(new).await?.restores;
-            // The old claim is deleted last, so a repeated call waits again unless the wait had completed.
+            // The previous owner's `owner` and `conflict` objects are deleted last. If this call is
+            // interrupted before the wait has completed, a repeated call still finds them and waits again.
             let outdated = owner::outdated(&self.objects, restores).await?;
             if !outdated.is_empty() {
                 tokio::time::sleep(NOTICE_MAX).await;
-                // Write the owner again, because a starting host rewrites the identity to find out whether
-                // the server supports conditional puts.
+                // Write the new owner again, because a starting host may have overwritten it. Such a host
+                // rewrites the `identity` object to find out whether the server supports conditional puts.
                 self.write_owner(new).await?;
             }
             for path in outdated {

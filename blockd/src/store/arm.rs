@@ -15,11 +15,11 @@ use super::read::StoredBlock;
 use super::segment::WHOLE_BYTES_MAX;
 use super::{DiskFile, Store};
 
-/// Number of bytes that are read after one seek, which takes about 20 ms.
+/// Number of bytes that are read after each seek. Reading this much takes about 20 ms.
 pub(super) const STEP_BYTES: u32 = 4 << 20;
-/// Minimum length of a long read. Long reads are queued per disk.
+/// Minimum length, in bytes, at which a read counts as long. Long reads wait in a queue for each disk.
 const LONG_BYTES: u32 = 512 << 10;
-/// A gap of up to this length is quicker to read than to skip.
+/// Maximum gap between two records for which reading through the gap is quicker than seeking past it.
 const GAP_BYTES_MAX: u32 = 512 << 10;
 /// Maximum number of long reads in the disk's queue: one in progress, and the next.
 const LONG_READS_MAX: u64 = 2;
@@ -121,9 +121,10 @@ fn runs(mut places: Vec<Location>) -> Vec<(u32, Range<u32>)> {
     runs
 }
 
-/// Returns the range of the segment to prefetch for the `wanted` bytes of a block. The block's checksums are
-/// stored just before its first step (`STEP_BYTES`). A long read is extended to the end of its step, because
-/// the reader will request that next. A read at the start of a photo-sized block is extended in the same way.
+/// Returns the range of the segment to prefetch for the `wanted` bytes of a block. Blocks are prefetched in
+/// steps of `STEP_BYTES`, and a block's checksums are stored just before its first step. A long read is
+/// extended to the end of its step, because the reader will request those bytes next. A read at the start of
+/// a photo-sized block is extended in the same way.
 pub(super) fn prefetch_range(place: Location, wanted: Range<u32>) -> Range<u32> {
     let extent = place.extent();
     let goes_on = wanted.len() >= LONG_BYTES as usize || wanted.start == 0 && place.size <= STEP_BYTES / 2;

@@ -44,11 +44,12 @@ pub(super) struct BackupFolderState {
 struct CachedBackupListing {
     version: BackupFolderVersion,
     names: Vec<BackupFileName>,
-    /// Keeping the directory open keeps its inode in the kernel's memory.
+    /// The open handle of the backup directory, which keeps the directory's inode in the kernel's memory.
     _folder: OwnedFd,
 }
 
-/// A version of the backup directory, which changes whenever any program adds or removes a file.
+/// Identifies the state of the backup directory. The value changes whenever any program adds or removes a
+/// file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct BackupFolderVersion {
     inode: u64,
@@ -198,15 +199,16 @@ impl Store {
         let folder = self.make_backup_folder()?;
         match folder.read(name) {
             Ok(None) => {}
-            // The first attempt may have ended before the name was durable.
+            // An earlier attempt has stored this file, but may have been interrupted before the directory
+            // entry was durable, so sync the directory.
             Ok(Some(found)) if found == bytes => return folder.sync().map(|()| BackupPutOutcome::Stored),
             Ok(Some(_)) | Err(StoreError::Corrupt(_)) => return Ok(BackupPutOutcome::HasOtherBytes),
             Err(error) => return Err(error),
         }
         self.space()?.admit_backup(bytes.len() as u64)?;
         if let Err(error) = folder.write(name, bytes) {
-            // If the removal fails too, the leftover is replaced by the next file or removed when the disk is
-            // next opened.
+            // If the removal fails too, the leftover temporary file is overwritten by the next backup file,
+            // or removed when the disk is next opened.
             let _ = folder.remove(UNFINISHED);
             return Err(error);
         }

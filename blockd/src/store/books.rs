@@ -20,31 +20,32 @@ use super::{Store, StoreError, io_error};
 pub const JOURNAL: &str = "journal";
 /// File name of a new journal while it is being written.
 pub const JOURNAL_NEW: &str = "journal.new";
-/// Number of entries that the journal may have beyond twice the needed entries before it is rewritten.
+/// The journal is rewritten once it has more than twice the entries that it needs, plus this many.
 const SPARE_ENTRIES: u64 = 64 << 10;
 /// Step size in which the journal preallocates space, so that blocks can still be erased from a full disk.
 const PREALLOCATE_BYTES: u64 = 1 << 20;
 
-/// Number of entries per piece when a whole journal is read or written, so that no single step takes long
-/// enough to look like a hung disk.
+/// Number of entries that are transferred in one step when a whole journal is read or written, so that no
+/// step takes long enough to look like a hung disk.
 pub(super) const PIECE_ENTRIES: usize = 2 << 20;
 
-/// Maximum number of entries (a few pages) that a rewrite leaves for its final write. All other journal users
-/// wait during that write.
+/// Maximum number of entries (a few pages) that a journal rewrite leaves for its final write. All other users
+/// of the journal wait during that write.
 const LAST_ENTRIES_MAX: usize = 1024;
-/// Maximum number of catch-up rounds in a rewrite. If new entries arrive as fast as they are written, the
-/// final write exceeds `LAST_ENTRIES_MAX`.
+/// Maximum number of times that a journal rewrite catches up with the entries that were added meanwhile. If
+/// new entries arrive as fast as they are written, the final write exceeds `LAST_ENTRIES_MAX`.
 const ROUNDS_MAX: u32 = 8;
 
 #[derive(Debug)]
 pub struct Books {
     pub index: Index,
     journal: Option<Arc<JournalFile>>,
-    /// Number of the next entry.
+    /// Sequence number of the next journal entry.
     next: u64,
     /// The file offset up to which space is preallocated for the journal.
     allocated_end: u64,
-    /// Entries that were added since the current rewrite began, or `None` if no rewrite is in progress.
+    /// Entries that were added since the current rewrite of the journal began, or `None` if no rewrite is in
+    /// progress.
     since: Option<Vec<Entry>>,
     /// Segments in which record headers were marked as erased, where the marks may not be durable yet.
     pub marked: BTreeSet<u32>,
@@ -79,8 +80,8 @@ impl Books {
     /// Records that blocks are durable at new locations. Returns their previous locations.
     pub fn put(&mut self, blocks: &[(BlockId, Location)]) -> Vec<Option<Location>> {
         let entries: Vec<Entry> = blocks.iter().map(|&(block, place)| Entry::Put { block, place }).collect();
-        // If the entries cannot be written, the journal must never record the segment as sealed. A failed
-        // write therefore takes the journal out of use.
+        // The error can be ignored, because a failed write takes the journal out of use. A journal that lacks
+        // these entries therefore never records their segment as sealed.
         let _ = self.append_entries(&entries);
         blocks.iter().map(|&(block, place)| self.index.put(block, place)).collect()
     }
@@ -142,8 +143,8 @@ impl Books {
         let at = self.next * ENTRY_BYTES as u64;
         if at + bytes.len() as u64 + PREALLOCATE_BYTES / 4 > self.allocated_end {
             self.allocated_end = at + bytes.len() as u64 + PREALLOCATE_BYTES;
-            // The allocation is for later entries. A failure is ignored, because there may already be space
-            // for the current entries.
+            // The space is preallocated for later entries. A failure is ignored, because there may already be
+            // space for the current entries.
             let _ = journal.file.allocate(at, self.allocated_end - at, true);
         }
         if let Err(error) = journal.file.write_all(&bytes, at) {
@@ -241,7 +242,7 @@ impl Store {
         Ok(())
     }
 
-    /// Writes the head and `entries` durably, and returns the number of the next entry.
+    /// Writes the journal's header and `entries` durably, and returns the number of the next entry.
     fn fill_journal(&self, journal: &JournalFile, entries: Vec<Entry>) -> Result<u64, StoreError> {
         let mut pieces = entries.chunks(PIECE_ENTRIES);
         let mut bytes = head(self.identity.service).to_vec();

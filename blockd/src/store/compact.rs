@@ -82,13 +82,14 @@ impl Store {
             self.small.trim();
         }
         if live() > 0 {
-            // A block in the segment is being changed, or cannot be read. The segment is not tried again
-            // until more of it is dead.
+            // A block could not be moved, because it is being changed or cannot be read. The segment is not
+            // compacted again until more of its blocks have been erased.
             self.books.lock().index.stuck(number);
             return Ok(false);
         }
-        // Remove the segment before the journal records the removal. A segment that is not in the journal
-        // would be scanned when the disk is next opened.
+        // Remove the segment file before the journal records the removal. In the opposite order, a crash
+        // could leave a segment that is not in the journal, which would be scanned when the disk is next
+        // opened.
         rfs::unlinkat(&self.segments, segment_name(number), AtFlags::empty())
             .map_err(io_error("remove a segment"))?;
         self.books.lock().removed(number);

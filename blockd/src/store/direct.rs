@@ -30,7 +30,8 @@ impl DirectReader {
     /// Opens the segment for a direct read of a range whose last byte is at offset `last_byte`. Returns
     /// `None` if the range should be read through the page cache.
     pub fn open(store: &Store, segment: &Segment, last_byte: u64) -> Option<DirectReader> {
-        // On a hard disk, the kernel's long requests matter more than the CPU savings.
+        // Use direct reads only on flash. On a hard disk, the long requests that the kernel's buffered reads
+        // issue matter more than the CPU savings.
         if store.identity().storage_class != CLASS_FLASH {
             return None;
         }
@@ -77,7 +78,8 @@ impl DirectWriter {
     /// Opens the segment for direct writes of one block. Returns `None` if the block should be written
     /// through the page cache.
     pub fn open(store: &Store, segment: &Segment, place: Location) -> Option<DirectWriter> {
-        // With a larger page size, one cached page could contain bytes from both direct and buffered writes.
+        // If the system's page size is larger than `PAGE`, one cached page could contain bytes from both
+        // direct and buffered writes, so do not write directly.
         if store.identity().storage_class != CLASS_FLASH || rustix::param::page_size() != PAGE {
             return None;
         }

@@ -13,7 +13,7 @@ use rustix::io::Errno;
 
 use super::{Store, StoreError, io_error};
 
-/// File name of the counter in the disk's directory.
+/// File name of the disk's change counter, in the disk's directory.
 const COUNTER: &str = "counter";
 /// File name for trial writes, in the directory of the segments.
 const PROBE: &str = "probe";
@@ -34,7 +34,7 @@ pub(super) struct DiskChangeCounter {
 }
 
 impl DiskChangeCounter {
-    /// Reads the counter of the disk in the directory `root`. A disk without a counter starts at 0.
+    /// Reads the change counter of the disk in the directory `root`. A disk without a counter starts at 0.
     pub(super) fn read(root: &OwnedFd) -> Result<DiskChangeCounter, Errno> {
         let mut bytes = [0; COUNTER_BYTES];
         let value = match rfs::openat(root, COUNTER, OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty()) {
@@ -56,8 +56,8 @@ impl DiskChangeCounter {
 }
 
 impl Store {
-    /// Returns the counter to report in a heartbeat. A borrowed disk reports none, because its owner changes
-    /// the counter.
+    /// Returns the change counter to report in a heartbeat. Returns `None` for a disk that belongs to another
+    /// cluster and is only read here (a borrowed disk), because the owning cluster changes the counter.
     pub(crate) fn counter(&self) -> Option<pb::DiskCounter> {
         let DiskChangeCounter { opening, at_opening, value, .. } = &self.counter;
         let value = value.load(Ordering::Acquire);
@@ -68,8 +68,9 @@ impl Store {
         })
     }
 
-    /// Sets the counter back to 0 on a disk that has lost blocks, so that the registry treats it as an older
-    /// copy and has it checked. Call this before the journal forgets the blocks.
+    /// Sets the change counter back to 0 on a disk that has lost blocks, so that the registry treats the disk
+    /// as an older copy of itself and has it checked. Call this before the lost blocks are dropped from the
+    /// journal.
     pub(super) fn reset_counter(&mut self) {
         self.counter.at_opening = 0;
         *self.counter.value.get_mut() = 0;
@@ -80,9 +81,9 @@ impl Store {
         }
     }
 
-    /// Schedules an increment of a counter that is still 0, as on a disk from an earlier release, so that the
-    /// registry can notice a later reset. Call this only after the registry has accepted the 0, which may be
-    /// the only evidence of lost blocks.
+    /// Schedules an increment of a change counter that is still 0, as on a disk from an earlier release, so
+    /// that the registry can notice a later reset to 0. Call this only after the registry has accepted a
+    /// report of the 0, which may be the only evidence of lost blocks.
     pub(crate) fn start_counter(&self) {
         let is_unchanged = self.counter.changes.load(Ordering::Acquire) == 0;
         if self.counter.at_opening == 0 && is_unchanged && !self.read_only && self.totals().blocks > 0 {
@@ -99,10 +100,12 @@ impl Store {
         self.counter.changes.load(Ordering::Acquire) != self.counter.saved_changes.load(Ordering::Acquire)
     }
 
-    /// Increments the counter durably. Does nothing if another thread is already incrementing it.
+    /// Increments the disk's change counter durably. Does nothing if another thread is already incrementing
+    /// it.
     pub(crate) fn raise_counter(&self) -> Result<(), StoreError> {
         let Some(mut has_name) = self.counter.has_name.try_lock() else { return Ok(()) };
-        // Mark the changes as saved first, so that a failed write is not retried until the next change.
+        // Mark the changes as counted before writing the counter, so that a failed write is not retried until
+        // the next change.
         self.counter.saved_changes.store(self.counter.changes.load(Ordering::Acquire), Ordering::Release);
         let value = counter::next(self.counter.value.load(Ordering::Acquire), eggs_daemon::clock::wall());
         self.write_durably(&self.root, COUNTER, &counter::encode(value))?;

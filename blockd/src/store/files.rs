@@ -29,7 +29,7 @@ pub enum Doing {
 #[derive(Debug, Clone)]
 pub struct Fault {
     pub on: Doing,
-    /// The fault applies to files whose names contain this string.
+    /// The injected fault applies to files whose names contain this string.
     pub file: &'static str,
     /// How long the operation is delayed, unless [`Faults::clear`] ends the wait.
     pub delay: Duration,
@@ -82,7 +82,8 @@ impl Faults {
 pub struct Underway {
     begun: Mutex<BTreeSet<(Instant, u64)>>,
     next: AtomicU64,
-    /// The time at which the last write or sync ended. `latency` includes the busy time until then.
+    /// The time at which the last write or sync ended. The disk's busy time up to that moment has already
+    /// been added to `latency`.
     ended_at: Mutex<Option<Instant>>,
     pub latency: Mutex<WriteLatency>,
 }
@@ -209,7 +210,7 @@ impl DiskFile {
         let flags = if keep_length { FallocateFlags::KEEP_SIZE } else { FallocateFlags::empty() };
         match rfs::fallocate(&self.file, flags, at, length) {
             Err(error @ (Errno::NOSPC | Errno::DQUOT)) => Err(error.into()),
-            // The next write will show whether the disk fails.
+            // Ignore other errors. If the disk is failing, the next write will report that.
             _ => Ok(()),
         }
     }
@@ -231,7 +232,7 @@ impl DiskFile {
     /// Frees the space beyond the end of the file, whose length is `length`. XFS speculatively allocates up
     /// to twice the size of a growing file.
     pub fn trim(&self, length: u64) {
-        // A failure only delays freeing the space.
+        // Ignore errors, because a failure only delays freeing the space.
         let _ = self.truncate(length);
     }
 
@@ -252,8 +253,8 @@ impl DiskFile {
         let start = range.start - range.start % page as u64;
         let length = (range.end - start) as usize;
         let mut pages = vec![0_u8; length.div_ceil(page)];
-        // SAFETY: the mapping is new, is never touched, and ends here. `pages` has a byte for each of its
-        // pages. rustix lacks `mincore`.
+        // SAFETY: the mapping is new, is never accessed, and is unmapped within this block. `pages` has one
+        // byte for each page of the mapping. rustix lacks `mincore`.
         unsafe {
             let mapped =
                 mmap(std::ptr::null_mut(), length, ProtFlags::empty(), MapFlags::SHARED, &self.file, start);

@@ -38,7 +38,7 @@ pub enum OpenProblem {
     InUse,
     #[error("its directory '{0}' is gone")]
     Incomplete(&'static str),
-    /// The settings and the disk, or two disks, contradict each other.
+    /// The disk contradicts its settings, or conflicts with another disk.
     #[error("{0}")]
     Mismatch(String),
     #[error("cannot {what}: {source}")]
@@ -163,7 +163,7 @@ fn write_new(root: &OwnedFd, identity: &[u8]) -> io::Result<()> {
     Ok(())
 }
 
-/// Replaces the identity of a locked disk, atomically and durably.
+/// Replaces the identity file of a locked disk, atomically and durably.
 pub(crate) fn replace_identity(root: &OwnedFd, identity: &[u8]) -> Result<(), OpenProblem> {
     let replace = || {
         let old = rfs::statat(root, IDENTITY_FILE, AtFlags::SYMLINK_NOFOLLOW)?;
@@ -191,8 +191,8 @@ pub(crate) fn replace_identity(root: &OwnedFd, identity: &[u8]) -> Result<(), Op
     replaced.map_err(|source| OpenProblem::Io { what: "replace its identity file", source })
 }
 
-/// Overwrites the identity file in place, for a disk that has no free block. The file is first extended to
-/// its new length, with zeros that readers ignore. The write then changes a single sector.
+/// Overwrites the identity file in place, for a disk that is too full to create a new file. The file is first
+/// extended to its new length, with zeros that readers ignore. The write then changes a single sector.
 fn overwrite_identity(root: &OwnedFd, identity: &[u8]) -> io::Result<()> {
     let _ = rfs::unlinkat(root, IDENTITY_FILE_NEW, AtFlags::empty());
     let flags = OFlags::WRONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
@@ -207,7 +207,7 @@ fn overwrite_identity(root: &OwnedFd, identity: &[u8]) -> io::Result<()> {
 /// durable.
 fn parents_durable(path: &Path) -> io::Result<()> {
     for parent in std::path::absolute(path)?.ancestors().skip(1).take(2) {
-        // A parent that we cannot read was not created by us.
+        // Skip a parent directory that cannot be opened: this process did not create it, so it needs no sync.
         if let Ok(parent) = std::fs::File::open(parent) {
             parent.sync_all()?;
         }
@@ -240,8 +240,8 @@ pub(crate) fn identity(root: &OwnedFd) -> Result<(Identity, DiskOwner, Vec<u8>),
 /// identity.
 pub(super) fn read_identity(root: &OwnedFd) -> Result<Vec<u8>, Errno> {
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-    // Every check reads this file, and updating its access time would spin up the drive. Only the file's
-    // owner may use `O_NOATIME`.
+    // Every health check of the disk reads this file, and updating its access time would spin up the drive.
+    // Only the file's owner may use `O_NOATIME`.
     let file = match rfs::openat(root, IDENTITY_FILE, flags | OFlags::NOATIME, Mode::empty()) {
         Err(Errno::PERM) => rfs::openat(root, IDENTITY_FILE, flags, Mode::empty())?,
         opened => opened?,

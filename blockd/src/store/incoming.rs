@@ -16,7 +16,8 @@ use super::{BlockClaim, SpaceReservation, Store, StoreError, io_error};
 /// so that no page or large folio is written twice.
 const WRITEBACK_BYTES: u32 = 2 << 20;
 
-/// The result of beginning an accepted write.
+/// The result of starting a block write that was admitted: the block is either already stored, or its data is
+/// now expected.
 #[derive(Debug)]
 pub enum Begun {
     /// The block is already stored, complete and durable. Holds the write proof to return again.
@@ -42,7 +43,7 @@ enum IncomingData {
     Streamed(StreamedRecord),
 }
 
-/// A record whose location is reserved, but whose bytes are still being written.
+/// A block's record whose location in a segment is reserved, but whose bytes are still being written.
 #[derive(Debug)]
 pub(super) struct StreamedRecord {
     store: Arc<Store>,
@@ -61,7 +62,7 @@ pub struct Wanted {
 }
 
 impl Store {
-    /// Begins an accepted write.
+    /// Starts a block write that has been admitted.
     ///
     /// # Errors
     /// `Busy` while the same block is being written or erased, `NoSpace`, `WrongCrc` if the block is stored
@@ -75,7 +76,7 @@ impl Store {
         let coming = if admission.size <= WHOLE_BYTES_MAX {
             IncomingData::Gathered(Vec::with_capacity(admission.size as usize), promise)
         } else {
-            // This allocates the space, so the reservation is no longer needed.
+            // Beginning the record allocates its disk space, so the space reservation is no longer needed.
             IncomingData::Streamed(StreamedRecord::begin(self, record_of(&admission))?)
         };
         Ok(Begun::Arriving(Box::new(Incoming {
@@ -106,8 +107,8 @@ impl Store {
         }
     }
 
-    /// Writes complete blocks with one sync (BL-1, BL-2). Returns the proofs in order. Each block succeeds or
-    /// fails independently.
+    /// Writes complete blocks with one sync (BL-1, BL-2). Returns the blocks' write proofs in order. Each
+    /// block succeeds or fails independently.
     pub fn write_many(self: &Arc<Self>, blocks: Vec<Wanted>) -> Vec<Result<mac::Mac, StoreError>> {
         let mut results: Vec<Result<mac::Mac, StoreError>> = Vec::with_capacity(blocks.len());
         let mut claims = Vec::new();
@@ -134,7 +135,8 @@ impl Store {
         results
     }
 
-    /// Claims a block and computes its page checksums. Returns `None` if the block is already stored.
+    /// Takes a block's exclusive lock (its claim) and computes its page checksums. Returns `None` if the
+    /// block is already stored.
     fn want(
         self: &Arc<Self>,
         admission: &WriteAdmission,

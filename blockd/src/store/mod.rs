@@ -7,12 +7,12 @@
 //! created in its place. All functions here block, and callers run them on their own threads.
 //!
 //! ```text
-//! PATH/identity               what makes the folder a disk ([`eggs_blockd_core::identity`]), mode 0600
+//! PATH/identity               marks the directory as a disk ([`eggs_blockd_core::identity`]), mode 0600
 //! PATH/segments/NNNNNNNN.seg  the blocks; numbers are hexadecimal and never used twice
-//! PATH/journal                where they lie, to open quickly ([`eggs_blockd_core::journal`])
+//! PATH/journal                the blocks' locations, for opening quickly ([`eggs_blockd_core::journal`])
 //! PATH/counter                rises with changes, to reveal an older copy ([`eggs_blockd_core::counter`])
-//! PATH/backup/NAME            files of backups, if the disk is a place ([`backups`])
-//! PATH                        itself is locked (flock) while a process has the disk
+//! PATH/backup/NAME            backup files, if the disk stores backups ([`backups`])
+//! PATH                        is itself locked (flock) while a process uses the disk
 //! ```
 
 mod arm;
@@ -152,7 +152,8 @@ pub struct Counters {
     pub syncs: AtomicU64,
     /// Number of writes that waited for a sync. This exceeds `syncs` when writes share syncs.
     pub sync_waiters: AtomicU64,
-    /// Number of blocks that were stored whole. `whole_writes` counts the writes that stored them.
+    /// Number of blocks that were written from memory in one piece, rather than streamed. `whole_writes`
+    /// counts the writes that stored them.
     pub whole_blocks: AtomicU64,
     pub whole_writes: AtomicU64,
     pub compacted_bytes: AtomicU64,
@@ -183,7 +184,8 @@ impl Counters {
 #[derive(Debug)]
 pub struct Store {
     identity: Identity,
-    /// The expected contents of the identity file, which every check compares with the disk.
+    /// The expected contents of the identity file. Every health check compares them with the file on the
+    /// disk.
     identity_bytes: Vec<u8>,
     path: PathBuf,
     root: OwnedFd,
@@ -196,10 +198,11 @@ pub struct Store {
     read_only: bool,
     segment_bytes: u32,
     freeing: HoleGranularity,
-    /// The number of blocks after the last maintenance. The disk counts as idle while that has not changed.
+    /// The number of blocks on the disk after the last maintenance run. The disk counts as idle while that
+    /// number has not changed.
     maintained_blocks: Mutex<Option<usize>>,
     books: Mutex<Books>,
-    /// The last known totals.
+    /// The disk's last known block counts and space usage.
     totals: Mutex<Totals>,
     small: Lane,
     large: Lane,
@@ -211,7 +214,8 @@ pub struct Store {
     unclaimed: Condvar,
     /// Bytes that are reserved for blocks that are still being written.
     promised: AtomicU64,
-    /// On btrfs, the bytes that were admitted since the last commit that this store requested.
+    /// On btrfs, the total size of the writes that were admitted since this store last forced a file system
+    /// commit.
     uncommitted: Mutex<u64>,
     backups: BackupFolderState,
     counter: evidence::DiskChangeCounter,
@@ -304,7 +308,8 @@ impl Store {
         Ok(())
     }
 
-    /// Returns whether the owner of a borrowed disk has moved blocks since this store was opened.
+    /// Returns whether this disk belongs to another cluster (is borrowed), and the owning cluster has moved
+    /// blocks since this store was opened.
     pub(crate) fn is_outdated(&self) -> bool {
         let lacks_one = |there: BTreeSet<u32>| {
             self.books.lock().index.segments().any(|(number, _)| !there.contains(&number))
@@ -351,8 +356,8 @@ impl Store {
         Ok(())
     }
 
-    /// Returns the disk's totals, which may be slightly stale. Unlike functions that modify the disk, this
-    /// never waits for it.
+    /// Returns the disk's block counts and space usage, which may be slightly stale. Unlike functions that
+    /// modify the disk, this never waits for the disk.
     pub fn totals(&self) -> Totals {
         let mut totals = self.totals.lock();
         if let Some(books) = self.books.try_lock() {
@@ -427,8 +432,8 @@ impl Store {
         }
         // Prefetch the headers, because the kernel must read a header's page before it can modify the page.
         self.load_neighbours(to_erase.iter().map(|&(_, _, place, _)| Location { size: 0, ..place }));
-        // Overwrite the headers first, because a reader that uses only the segments must eventually see the
-        // erasure too (BL-11).
+        // Mark the record headers as erased first, because a recovery that scans only the segments, without
+        // the journal, must eventually see the erasure too (BL-11).
         for (_, block, place, segment) in &to_erase {
             if let Some(segment) = segment {
                 self.mark_erased(segment, *block, *place);
@@ -463,14 +468,15 @@ impl Store {
         match place {
             Some(place) => Ok(Some((place, self.segment_if_there(place.segment)?))),
             None if broken => Err(io_error("write the journal")(Errno::IO)),
-            // An unknown block has been erased permanently, because a block leaves the index before its claim
-            // ends.
+            // A block that is not in the index has been erased permanently, because an erasure removes the
+            // block from the index before it releases the block's lock (claim).
             None => self.still_there().map(|()| None),
         }
     }
 
-    /// Marks a record as erased by overwriting its header. This write is not durable yet, but the journal is.
-    /// If the write fails, the block would reappear only if the disk lost its journal.
+    /// Marks a record as erased by overwriting its header. This write is not synced, because the journal
+    /// makes the erasure durable. If the write fails, the block would reappear only if the disk lost its
+    /// journal.
     fn mark_erased(&self, segment: &Segment, block: BlockId, place: Location) {
         let record = Record::block(block, place.size, place.crc).erased();
         let offset = u64::from(place.offset);
@@ -490,8 +496,8 @@ impl Store {
         }
     }
 
-    /// Gives a record its own extent if the file system could not free it otherwise. Errors are ignored,
-    /// because the following write reports a full disk.
+    /// Allocates a separate file system extent for a record, if the record's space could not otherwise be
+    /// freed when it is erased. Errors are ignored, because the following write reports a full disk.
     fn allocate_apart(&self, segment: &Segment, place: Location, write_offset: u32) {
         if let Some(Range { start, end }) = self.freeing.own_extent(place, write_offset) {
             let _ = segment.file.allocate(u64::from(start), u64::from(end - start), true);
@@ -580,7 +586,8 @@ impl Store {
         self.open.lock().by_number.remove(&number);
     }
 
-    /// Seals a segment whose records are all complete or erased: durably in the segment, then in the journal.
+    /// Marks a segment as finished (sealed) once all its records are complete or erased. The seal is first
+    /// written durably to the segment, and then recorded in the journal.
     fn seal(&self, segment: &Segment, end: u32) -> Result<(), StoreError> {
         let bytes = Record::seal().encode(self.seal_key(), segment.number, u64::from(end));
         segment.file.write_all(&bytes, u64::from(end)).map_err(io_error("seal a segment"))?;
@@ -623,8 +630,8 @@ impl BlockClaim {
         Ok(BlockClaim { store: Arc::clone(store), block })
     }
 
-    /// Claims a block, waiting until `deadline` for the current holder, for example while the block is being
-    /// moved.
+    /// Takes a block's exclusive lock. Waits until `deadline` for the current holder, which may for example
+    /// be moving the block.
     fn wait(store: &Arc<Store>, block: BlockId, deadline: Instant) -> Result<BlockClaim, BlockError> {
         let mut claims = store.claims.lock();
         while !claims.insert(block) {

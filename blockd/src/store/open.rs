@@ -31,8 +31,8 @@ use super::progress::Progress;
 use super::segment::{Lane, Segment};
 use super::{Counters, OpenSegments, SEGMENTS, Store, StoreError, segment_name, segment_number};
 
-/// Divisor for the segment size on a small disk: a segment is a 64th of the disk, so that space is freed in
-/// time.
+/// Divisor for the segment size on a small disk: a segment is a 64th of the disk, so that compaction can free
+/// space before the disk fills up.
 const SEGMENT_SHARE: u64 = 64;
 /// Lower limit on the segment size, even on a very small disk.
 const SEGMENT_BYTES_MIN: u64 = 4 << 20;
@@ -64,8 +64,8 @@ pub struct Options {
     pub open_segments_max: Option<usize>,
     /// Tracks the progress of opening the disk. Used by the service.
     pub progress: Progress,
-    /// Number of blocks at which the disk stops accepting new ones. It still serves all blocks that it has.
-    /// The service gives each disk its share of the memory.
+    /// Number of blocks at which the disk stops accepting new ones. The disk still serves all blocks that it
+    /// has. The service derives this limit from the disk's share of the index memory.
     pub blocks_max: Option<usize>,
     /// Whether the disk belongs to another cluster, which may be using it. A borrowed disk is neither locked
     /// nor modified (BK-9).
@@ -155,8 +155,9 @@ fn open(path: &Path, cluster: ClusterId, options: Options) -> Result<Arc<Store>,
     let displaced: Vec<BlockId> = in_missing_segments.map(|(block, _)| block).collect();
     recovery.found(&present);
     let to_erase = scan.scan_unsealed(&mut recovery, &present)?;
-    // After a power failure, the journal may not record that a compaction moved blocks. The scan above has
-    // found those blocks again.
+    // Count as lost only the blocks that are still not in the index. After a power failure, the journal may
+    // not record that a compaction moved blocks out of a removed segment, but the scan above has found such
+    // blocks again.
     let gone = displaced.into_iter().filter(|&block| recovery.index.get(block).is_none()).count();
     if gone > 0 {
         tracing::error!(path = %path.display(), blocks = gone, "segments are missing, and their blocks are lost");
@@ -272,7 +273,7 @@ impl SegmentScan<'_> {
         // The headers of small blocks are close together, so cache the bytes of the last read.
         let mut seen: (u32, Vec<u8>) = (0, Vec::new());
         Ok(walk(self.store.seal_key(), segment.number, length, |at, into| {
-            // Each failed read may take seconds.
+            // Give up after too many failed reads, because each may take seconds.
             if self.unreadable > UNREADABLE_MAX {
                 return false;
             }
@@ -422,7 +423,7 @@ impl Store {
         rewrite: bool,
     ) -> Result<(), StoreError> {
         // The contents of unsealed segments are about to be used, so make them durable. This matters most
-        // when another copy of a block is erased in their favor.
+        // when a block in such a segment is kept and its other copy is erased.
         for UnsealedSegment { segment, .. } in &unfinished {
             segment.sync(self)?;
         }
@@ -453,13 +454,15 @@ impl Store {
         if rewrite || self.books.lock().wants_rewriting() {
             self.unless_full(self.rewrite_journal())?;
         }
-        // The journal was read, but may not be durable yet. Proofs of erased blocks depend on it (BL-5).
+        // Sync the journal, because the entries that were read may not be durable yet, and proofs of erasure
+        // depend on them (BL-5).
         let journal = self.books.lock().journal();
         journal.map_or(Ok(()), |journal| journal.sync(self))
     }
 
-    /// Ignores a `NoSpace` error, because a full disk is not lost. The failed step is retried later: a
-    /// journal rewrite by [`Store::maintain`], and a seal when the disk is next opened.
+    /// Ignores a `NoSpace` error, because a full disk must not count as lost. The failed step is retried
+    /// later: [`Store::maintain`] retries a journal rewrite, and sealing a segment is retried when the disk
+    /// is next opened.
     fn unless_full(&self, result: Result<(), StoreError>) -> Result<(), StoreError> {
         match result {
             Err(error) if error.code() == BlockError::NoSpace => {

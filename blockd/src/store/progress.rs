@@ -25,7 +25,7 @@ enum DiskOpenPhase {
     Over,
 }
 
-/// Omits the key.
+/// Omits the disk's secret key from debug output.
 impl std::fmt::Debug for DiskOpenPhase {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {

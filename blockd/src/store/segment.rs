@@ -83,15 +83,17 @@ pub struct Segment {
     pub number: u32,
     pub file: DiskFile,
     pub group: GroupSync,
-    /// Number of writers: the segment's `Lane`, and each unfinished record. The last writer to finish seals
-    /// the segment.
+    /// Number of writers: one for the append stream (`Lane`) that has the segment open, and one for each
+    /// unfinished record. The last writer to finish seals the segment.
     holds: AtomicU32,
-    /// The offset at which the records end. Set when the `Lane` stops using the segment.
+    /// The offset at which the segment's records end. Set when the append stream (`Lane`) stops using the
+    /// segment.
     end: AtomicU32,
 }
 
 impl Segment {
-    /// Creates a segment without writers. Unless it gets one, it is only read and never sealed.
+    /// Creates a segment without writers. Unless a writer is added later, the segment is only read and never
+    /// sealed.
     pub fn new(number: u32, file: DiskFile) -> Segment {
         Segment {
             number,
@@ -208,8 +210,8 @@ impl Lane {
         }
         if let Err(error) = segment.file.write_all(&bytes, u64::from(start)) {
             if segment.file.truncate(u64::from(start)).is_err() {
-                // Unused records may remain after the segment's end. They are found when the disk is next
-                // opened.
+                // Stop appending to this segment, because records from the failed write may remain beyond its
+                // recorded end. Those records are found when the disk is next opened.
                 Lane::close(&mut slot, store);
             }
             return Err(io_error("write blocks")(error));
@@ -252,7 +254,8 @@ impl Lane {
     pub fn seal_if_wasteful(&self, store: &Store, is_eager: bool) -> Result<(), StoreError> {
         let mut slot = self.open.lock();
         let Some(AppendSegment { segment, end }) = &*slot else { return Ok(()) };
-        // Unfinished records are not in the index yet, so they would look dead.
+        // Do not judge a segment that has unfinished records. They are not in the index yet, so they would be
+        // counted as erased data.
         if segment.holds.load(Ordering::Acquire) > 1 || segment.group.has_failed() {
             return Ok(());
         }

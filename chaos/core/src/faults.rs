@@ -56,9 +56,9 @@ impl Op {
         !matches!(self, Op::Release | Op::Unlock)
     }
 
-    /// Returns whether the operation is subject to failures that do not name it explicitly. Lookups are
-    /// exempt: the kernel retries a failed lookup and then loses the path of any working directory below it,
-    /// which never happens on a real network.
+    /// Returns whether the operation is subject to injected failures whose configuration does not name it
+    /// explicitly. Lookups are exempt: the kernel retries a failed lookup and then loses the path of any
+    /// working directory below it, which never happens on a real network.
     pub(crate) fn is_dropped(self) -> bool {
         self.can_fail() && self != Op::Lookup
     }
@@ -174,7 +174,7 @@ impl FromStr for Fault {
     fn from_str(text: &str) -> Result<Fault, String> {
         let after = text.strip_suffix(":after");
         let fields = after.or(text.strip_suffix(":before")).unwrap_or(text);
-        // A pattern may have colons.
+        // Split the last fields from the right, because the glob may contain colons.
         let fields = fields.split_once(':').map(|(op, rest)| (op, rest.rsplitn(3, ':').collect::<Vec<_>>()));
         let Some((op, &[when, errno, glob])) = fields.as_ref().map(|(op, rest)| (*op, &rest[..])) else {
             return Err(

@@ -28,8 +28,8 @@ impl FileId {
         FileId((u64::from(client.0) + 1) << 32 | u64::from(count))
     }
 
-    /// Returns the id of a file that no client has created. Bit 52 distinguishes it from the other ids, while
-    /// JSON readers can still represent it exactly.
+    /// Returns the id of a file that was found in the backing directory, rather than created by a client. Bit
+    /// 52 distinguishes such ids from the other ids, and JSON readers can still represent them exactly.
     pub fn found(directory: FileId, name: &[u8]) -> FileId {
         FileId(hash(directory.0, name) >> 12 | 1 << 52)
     }

@@ -11,11 +11,11 @@ use crate::{Fault, Glob};
 /// Upper limit for every duration, so that sums of durations never overflow.
 const TIME_MAX: Duration = Duration::from_secs(24 * 3600);
 
-/// A set of rules, and the times that go with them.
+/// A named set of consistency rules for a simulated client, with default delays and cache times.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Preset {
-    /// Delays and caches that nothing refreshes.
+    /// Changes are delayed and cached, and no operation refreshes a cache before it expires.
     #[default]
     Classic,
     /// The behaviour of Linux's NFS client.
@@ -26,7 +26,7 @@ pub enum Preset {
     NfsNolock,
     /// NFS with a soft mount: a change may report failure after taking effect.
     NfsSoft,
-    /// A plain mirror.
+    /// No simulated delays or caching: the mount mirrors the backing directory exactly.
     None,
 }
 
@@ -61,7 +61,7 @@ impl fmt::Display for Preset {
     }
 }
 
-/// How one client behaves.
+/// The fault-injection settings in effect for one simulated client: its delays, cache times and failures.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Knobs {
     pub preset: Preset,
@@ -69,7 +69,7 @@ pub struct Knobs {
     /// Whether each duration is drawn at random, based on the seed, between 0 and its configured value.
     /// Otherwise the configured value is used exactly.
     pub draws: bool,
-    /// How long this client keeps attributes and contents of a file.
+    /// How long this client caches the attributes and contents of a file.
     #[serde(rename = "file_ttl_ms", with = "milliseconds")]
     pub file_ttl: Duration,
     /// How long this client caches the attributes and names of a directory, including negative lookups.
@@ -78,7 +78,7 @@ pub struct Knobs {
     /// How long this client's writes stay invisible to other clients.
     #[serde(rename = "write_delay_ms", with = "milliseconds")]
     pub write_delay: Duration,
-    /// How long the names that this client creates, moves or removes stay unchanged for other clients.
+    /// How long it takes until other clients can see that this client has created, moved or removed a name.
     #[serde(rename = "rename_delay_ms", with = "milliseconds")]
     pub rename_delay: Duration,
     /// The delay added to each request of this client.
@@ -86,14 +86,15 @@ pub struct Knobs {
     pub latency: Duration,
     /// The chance that a request fails with `EIO`.
     pub drop_prob: f64,
-    /// Paths that the rules apply to. If the list is not empty, all other paths are plainly mirrored.
+    /// Paths to which delays, caching and failures apply. If the list is not empty, all other paths mirror
+    /// the backing directory exactly.
     pub only: Vec<Glob>,
     pub faults: Vec<Fault>,
 }
 
 impl Knobs {
-    /// Returns the knobs of a preset. The NFS values are Linux's `acregmin`, `acdirmin` and
-    /// `vm.dirty_expire_centisecs`.
+    /// Returns the default fault-injection settings of a preset. The NFS values are Linux's `acregmin`,
+    /// `acdirmin` and `vm.dirty_expire_centisecs`.
     pub fn of(preset: Preset, seed: u64) -> Knobs {
         let times_ms = match preset {
             Preset::Classic => [1500, 1500, 800, 1200],
@@ -116,8 +117,8 @@ impl Knobs {
         }
     }
 
-    /// Returns these knobs with the user's settings applied. A preset resets everything but the seed, and the
-    /// other settings override the preset.
+    /// Returns these fault-injection settings with the user's changes (`typed`) applied. A preset resets
+    /// everything but the seed, and the user's other values override the preset.
     #[must_use]
     pub fn with(self, typed: &Settings) -> Knobs {
         let base = typed.preset.map_or(self.clone(), |preset| Knobs::of(preset, self.seed));
@@ -154,7 +155,7 @@ impl fmt::Display for Knobs {
     }
 }
 
-/// The knobs that the user specified. Omitted values stay unchanged.
+/// The fault-injection settings that the user specified. Omitted values stay unchanged.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Settings {
     pub preset: Option<Preset>,

@@ -8,13 +8,14 @@ use crate::{ClientId, FileId};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Lock {
     pub client: ClientId,
-    /// The mount, and its kernel's id for the process or open file that owns the lock.
+    /// The lock's owner: the mount, and the id that the kernel uses in that mount for the owning process or
+    /// open file.
     pub owner: (u64, u64),
-    /// The open file through which it was taken.
+    /// The open file through which the lock was taken.
     pub handle: u64,
     pub pid: u32,
     pub start: u64,
-    /// The last byte that it covers.
+    /// The offset of the last byte that the lock covers.
     pub end: u64,
     pub exclusive: bool,
 }

@@ -1,8 +1,9 @@
 //! Records what each change replaced, and which changes each client has seen.
 //!
-//! The current state is never stored here, because the backing has it. A client that has not seen a change
-//! gets what that change replaced, so every answer was true at some point (CH-2). A client sees the changes
-//! of one subject in order, and never goes back.
+//! The current state is never stored here, because the backing directory has it. A client that has not seen a
+//! change gets what that change replaced, so every answer was true at some point (CH-2). A *subject* is a
+//! cached item: a file, a directory listing or a name. A client sees the changes of one subject in order, and
+//! never goes back to an older state.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ffi::OsString;
@@ -13,12 +14,15 @@ use crate::{Attributes, ClientId, Entry, FileId, Op};
 /// The memory charged per change in addition to its bytes. Without it, the number of empty changes would be
 /// unbounded.
 const CHANGE_BYTES: usize = 512;
-/// Limit on the number of subjects. Above it, clients lose their cache entries for unchanged subjects.
+/// Limit on the number of cached items (subjects) whose history is tracked. Above the limit, clients lose
+/// their cache entries for unchanged items.
 const SUBJECTS_MAX: usize = 500_000;
-/// Subjects are swept when their number has doubled, but only if it exceeds this minimum.
+/// Unused histories of cached items (subjects) are removed whenever their number has doubled, but only if the
+/// number exceeds this minimum.
 const SWEEP_FROM: usize = 1024;
 
-/// The unit of caching. The names of a directory sort after its other parts.
+/// The part of a file or directory that a client caches as a unit. The `Name` parts of a directory sort after
+/// its other parts.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum CachedPart {
     /// Attributes and contents.
@@ -43,12 +47,13 @@ pub(crate) struct RecordedChange {
     /// The file that was changed, made, moved or removed.
     pub file: FileId,
     pub at: Duration,
-    /// The time from which a client that asks the server sees the change.
+    /// The time from which a client sees the change, provided that the client asks the server instead of
+    /// using its cache.
     pub visible: Duration,
     pub former: Former,
 }
 
-/// The bytes that a change has overwritten or cut off.
+/// The bytes that a write has overwritten or a truncation has removed.
 #[derive(Debug, Clone, Default)]
 pub struct Overwritten {
     pub offset: u64,
@@ -57,13 +62,14 @@ pub struct Overwritten {
 
 #[derive(Debug, Clone, Copy, Default)]
 struct ClientCacheView {
-    /// The client has seen the changes with lower numbers.
+    /// The sequence number of the first change that the client has not seen. The client has seen all earlier
+    /// changes.
     seen: u64,
     /// The time until which the client uses its cache instead of asking the server.
     until: Duration,
 }
 
-/// The changes of one subject that some client may not have seen.
+/// The changes to one cached item (a file, directory listing or name) that some client may not have seen.
 #[derive(Debug, Default)]
 pub(crate) struct SubjectHistory {
     /// The sequence number of the first element of `changes`.
@@ -98,8 +104,8 @@ impl SubjectHistory {
         self.views.entry(client).or_default().until = until;
     }
 
-    /// Lets the client ask the server, so that it sees all visible changes. Returns whether any of them were
-    /// new to it.
+    /// Simulates the client asking the server, so that the client sees all changes whose delay has passed.
+    /// Returns whether any of those changes were new to the client.
     pub fn fetch(&mut self, client: ClientId, now: Duration) -> bool {
         let visible = self.first + self.changes.partition_point(|change| change.visible <= now) as u64;
         let is_new = visible > self.seen(client);
@@ -109,12 +115,12 @@ impl SubjectHistory {
         is_new
     }
 
-    /// The client sees all changes, visible or not.
+    /// Makes the client see all changes, including those whose delay has not passed.
     pub fn catch_up(&mut self, client: ClientId) {
         self.views.entry(client).or_default().seen = self.end();
     }
 
-    /// Makes the client's changes visible, and those before them.
+    /// Makes this client's delayed changes, and all earlier changes, visible to the other clients now.
     pub fn flush(&mut self, client: ClientId, now: Duration) {
         let hidden = self.changes.iter_mut().rev().take_while(|change| change.visible > now);
         hidden.skip_while(|change| change.by != client).for_each(|change| change.visible = now);
@@ -133,19 +139,19 @@ impl SubjectHistory {
         }
     }
 
-    /// Returns whether every client, including one that joins now, would see the first change on its next
-    /// access.
+    /// Returns whether every client, including one that joins now, would see the oldest recorded change on
+    /// its next access.
     fn is_first_expired(&self, now: Duration) -> bool {
         let has_it = |view: &ClientCacheView| view.seen > self.first || view.until <= now;
         self.changes.front().is_none_or(|first| first.visible <= now && self.views.values().all(has_it))
     }
 }
 
-/// The histories of all subjects.
+/// The change histories of all cached items (subjects): files, directory listings and names.
 #[derive(Debug, Default)]
 pub(crate) struct ChangeHistories {
     histories: BTreeMap<Subject, SubjectHistory>,
-    /// The subject of each change, oldest first.
+    /// The cached item (subject) that each recorded change applies to, oldest change first.
     order: VecDeque<Subject>,
     bytes: usize,
     subjects_after_sweep: usize,
@@ -156,7 +162,7 @@ impl ChangeHistories {
         self.histories.entry(subject).or_default()
     }
 
-    /// The histories of the names in a directory.
+    /// Returns the change history of each name in a directory.
     pub fn names(&mut self, directory: FileId) -> impl Iterator<Item = (&OsString, &mut SubjectHistory)> {
         let from_first = self.histories.range_mut((directory, CachedPart::Name(OsString::new()))..);
         from_first.map_while(move |((file, part), history)| match part {
@@ -169,8 +175,8 @@ impl ChangeHistories {
         self.histories.values_mut()
     }
 
-    /// Returns whether a change must be recorded even though it is visible immediately. This is the case if
-    /// another client has the subject cached, or is already behind.
+    /// Returns whether a change must be recorded even though it has no delay. This is the case if another
+    /// client has the item (`subject`) cached, or may have missed earlier changes to it.
     pub fn is_watched(&self, subject: &Subject, by: ClientId, now: Duration) -> bool {
         self.histories.get(subject).is_some_and(|history| {
             !history.changes.is_empty()
@@ -192,19 +198,19 @@ impl ChangeHistories {
         history.catch_up(change.by);
     }
 
-    /// Shows all changes of a subject to all clients.
+    /// Makes all clients see all changes to one cached item (`subject`) immediately.
     pub fn reveal(&mut self, subject: Subject, clients: impl Iterator<Item = ClientId>) {
         let history = self.of(subject);
         clients.for_each(|client| history.catch_up(client));
         history.changes.iter_mut().for_each(|change| change.visible = Duration::ZERO);
     }
 
-    /// The memory that changes take.
+    /// Returns the memory that the recorded changes use, in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// When the oldest change was made.
+    /// Returns the time at which the oldest recorded change was made.
     pub fn oldest(&self) -> Option<Duration> {
         Some(self.histories.get(self.order.front()?)?.changes.front()?.at)
     }
@@ -221,7 +227,7 @@ impl ChangeHistories {
         history.first += 1;
     }
 
-    /// Drops the history that no answer depends on any more.
+    /// Drops the recorded changes that can no longer affect what any client sees.
     pub fn expire(&mut self, now: Duration) {
         while self.order.front().is_some_and(|oldest| self.is_over(oldest, now)) {
             self.drop_oldest();
@@ -237,7 +243,8 @@ impl ChangeHistories {
 
     fn is_over(&self, subject: &Subject, now: Duration) -> bool {
         let Some(history) = self.histories.get(subject) else { return true };
-        // A cached listing shows a name as its client has last seen it.
+        // A client with a cached directory listing still sees this name in the state that it last saw, so the
+        // change must be kept for that client too.
         let listing =
             self.histories.get(&(subject.0, CachedPart::Listing)).filter(|_| subject.1 != CachedPart::File);
         let mut listers = listing.into_iter().flat_map(|listing| &listing.views);

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::{Asked, FileId, Op};
 
-/// The time that a program may take for its next request in addition to twice the recorded time. A busy
+/// During a replay, a program may take twice the recorded time for its next request, plus this much. A busy
 /// machine needs this slack.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -16,7 +16,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone, Default)]
 pub struct Schedule {
     turns: Arc<Vec<(Asked, Duration)>>,
-    /// The number of remaining requests of each kind.
+    /// The number of requests that have yet to be replayed, by client, operation and file.
     left: BTreeMap<(String, Op, FileId), usize>,
     paths: Arc<BTreeSet<String>>,
     taken: usize,
@@ -31,13 +31,14 @@ impl Schedule {
         Arc::make_mut(&mut self.turns).push((asked, time));
     }
 
-    /// Returns whether a request of this kind is still to come.
+    /// Returns whether the rest of the trace contains a request with the same client, operation and file as
+    /// `asked`.
     pub fn expects(&self, asked: &Asked) -> bool {
         self.left.get(&kind(asked)).is_some_and(|left| *left > 0)
     }
 
-    /// Returns whether this request is the next one. A path that appears nowhere in the trace is taken to be
-    /// a random name, and matches any path.
+    /// Returns whether `asked` is the next request in the recorded order. A path that appears nowhere in the
+    /// trace is assumed to be a randomly generated name, and matches any path.
     pub fn is_next(&self, asked: &Asked) -> bool {
         self.next().is_some_and(|next| {
             (&next.client, next.op, next.file) == (&asked.client, asked.op, asked.file)
@@ -49,30 +50,31 @@ impl Schedule {
         self.turns.get(self.taken).map(|(asked, _)| asked)
     }
 
-    /// The recorded time of the next request, or of the last one at the end.
+    /// Returns the recorded time of the next request, or the time of the last request if all have been
+    /// replayed.
     pub fn time(&self) -> Duration {
         self.turns.get(self.taken).map_or(self.last, |(_, time)| *time)
     }
 
-    /// Ends the turn of the next request.
+    /// Marks the next recorded request as replayed, and moves on to the following one.
     pub fn advance(&mut self) {
         let Some((asked, time)) = self.turns.get(self.taken) else { return };
         self.left.entry(kind(asked)).and_modify(|left| *left -= 1);
         (self.taken, self.last) = (self.taken + 1, *time);
     }
 
-    /// Returns whether the program has made all recorded requests. A run may end before its last releases
-    /// arrive.
+    /// Returns whether the program has made all recorded requests. Remaining `release` requests are ignored,
+    /// because a run may end before the kernel sends them.
     pub fn is_over(&self) -> bool {
         self.turns[self.taken..].iter().all(|(asked, _)| asked.op == Op::Release)
     }
 
-    /// How many requests have had their turns.
+    /// Returns how many of the recorded requests have been replayed.
     pub fn taken(&self) -> usize {
         self.taken
     }
 
-    /// Returns how long other requests are held back while waiting for the next one.
+    /// Returns how long a replay delays out-of-order requests while it waits for the next recorded request.
     pub fn patience(&self) -> Duration {
         TIMEOUT + 2 * self.time().saturating_sub(self.last)
     }

@@ -22,7 +22,7 @@ pub fn shrink<E>(
         let all: Vec<Cause> = causes.iter().copied().collect();
         for off in all.chunks(size) {
             let rest: BTreeSet<Cause> = causes.iter().copied().filter(|cause| !off.contains(cause)).collect();
-            // The empty set is tried only once, at the beginning.
+            // Try the empty set of causes only once, at the start of the search.
             let is_new = rest.len() < causes.len() && (!rest.is_empty() || size == all.len());
             if is_new && let Some(needed) = fails(&rest)? {
                 causes = needed;

@@ -9,32 +9,32 @@ use serde::{Deserialize, Serialize};
 
 use crate::{FileId, Knobs, Op};
 
-/// One line.
+/// One line of a trace file.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "is", rename_all = "lowercase")]
 pub enum Line {
-    /// The first line, if `run` has made the trace.
+    /// The settings of the run. This is the first line if the trace was recorded by the `run` command.
     Run(Plan),
-    /// A client has joined.
+    /// A simulated client has mounted the backing directory.
     Mount { client: String, knobs: Knobs },
-    /// The knobs of a client have changed.
+    /// The fault-injection settings (knobs) of a client have changed.
     Set { client: String, knobs: Knobs },
-    /// All views were made current.
+    /// All clients' caches and delayed changes were brought up to date with the backing directory.
     Settle,
     /// A request was answered, or has begun to wait for a lock.
     Request(Record),
 }
 
-/// The settings that a command was run with, apart from the knobs of its clients.
+/// The settings that a command was run with, apart from the fault-injection settings (knobs) of its clients.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Plan {
     /// Whether the command ran once in every mount.
     pub each: bool,
-    /// The directory that the backing was copied from.
+    /// The directory from which the backing directory's initial contents were copied.
     pub from: Option<PathBuf>,
     /// The time after which the command counted as hung.
     pub timeout_ms: Option<u64>,
-    /// If set, only these causes were enabled.
+    /// If set, only these causes of stale answers and injected failures were enabled.
     pub causes: Option<BTreeSet<Cause>>,
 }
 
@@ -45,7 +45,7 @@ pub struct Asked {
     pub op: Op,
     /// The target file, or the directory for an operation on a name.
     pub file: FileId,
-    /// The path, relative to the root of the backing.
+    /// The path, relative to the root of the backing directory.
     pub path: String,
 }
 
@@ -84,12 +84,14 @@ impl Record {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reason {
     pub text: String,
-    /// The cause, or `None` for a remark, which cannot be turned off.
+    /// The id of the stale answer or injected failure, by which it can be turned off. `None` for an
+    /// informational remark, which cannot be turned off.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<Cause>,
 }
 
-/// The unit that shrinking turns off: an injected failure, or all stale answers of one kind that a client
-/// gets about one file. The value is the same in every run.
+/// Identifies one deviation from a local disk that can be turned off while a failing run is minimized
+/// (shrunk): an injected failure, or all stale answers of one kind that a client gets about one file. The
+/// value is the same in every run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Cause(pub u64);

@@ -1,5 +1,5 @@
-//! The clients of one backing, and the code that their rules share. The rules are in `names`, `contents` and
-//! `failures`.
+//! The simulated clients of one backing directory, and the code that their consistency rules share. The rules
+//! are in `names`, `contents` and `failures`.
 
 mod contents;
 mod failures;
@@ -17,24 +17,25 @@ use crate::locks::RangeLockTable;
 use crate::past::{ChangeHistories, Former, Overwritten, RecordedChange, Subject};
 use crate::{Cause, ClientId, FileId, Knobs, Op, Preset, Reason};
 
-/// The memory limit for data that changes have replaced (CH-4).
+/// The memory limit for old data that is kept after being overwritten, so that it can be shown to clients
+/// with stale views (CH-4).
 pub const FORMER_BYTES_MAX: usize = 256 << 20;
 
-/// The parts of a request that all rules need.
+/// The fields of a file system request that all simulation rules need.
 #[derive(Debug, Clone, Copy)]
 pub struct Call<'a> {
     pub client: ClientId,
     pub op: Op,
     /// The target file, or the directory for an operation on a name.
     pub file: FileId,
-    /// The paths, relative to the root of the backing. A rename has two.
+    /// The paths, relative to the root of the backing directory. A rename has two.
     pub paths: &'a [&'a Path],
     /// The current time, which is monotonic.
     pub now: Duration,
 }
 
 impl Call<'_> {
-    /// The change that this call makes. Other clients can see it after `delay`.
+    /// Builds the record of the change that this call makes. Other clients can see the change after `delay`.
     fn change(&self, file: FileId, former: Former, delay: Duration) -> RecordedChange {
         RecordedChange { by: self.client, op: self.op, file, at: self.now, visible: self.now + delay, former }
     }
@@ -44,11 +45,11 @@ impl Call<'_> {
 struct SimulatedClient {
     name: String,
     knobs: Knobs,
-    /// The number of calls that each of the client's faults has matched.
+    /// For each fault that is configured for this client, the number of calls that have matched it.
     matched: Vec<u64>,
 }
 
-/// All clients of one backing.
+/// The state of the simulation: all clients of one backing directory, and their views of it.
 #[derive(Debug, Default)]
 pub struct World {
     clients: Vec<SimulatedClient>,
@@ -58,14 +59,14 @@ pub struct World {
     /// For each removed file, the client that removed its last name, and when.
     removed: BTreeMap<FileId, (ClientId, Duration)>,
     former_bytes_max: usize,
-    /// If set, only these causes are enabled.
+    /// If set, only these causes may produce stale answers or injected failures.
     causes: Option<BTreeSet<Cause>>,
     reasons: Vec<Reason>,
 }
 
 impl World {
-    /// Creates a world without clients. If `causes` is given, only those causes can make an answer stale or
-    /// fail.
+    /// Creates a simulation without clients. If `causes` is given, only those causes can make an answer stale
+    /// or fail.
     pub fn new(former_bytes_max: usize, causes: Option<BTreeSet<Cause>>) -> World {
         World { former_bytes_max, causes, ..World::default() }
     }
@@ -77,8 +78,8 @@ impl World {
         known.or_else(|| Some(ClientId(u16::try_from(self.clients.len() + 1).ok()? - 1)))
     }
 
-    /// Adds a client, or updates the knobs of an existing client with that name. Returns `None` if there are
-    /// too many clients.
+    /// Adds a client, or updates the fault-injection settings of an existing client with that name. Returns
+    /// `None` if there are too many clients.
     pub fn join(&mut self, name: &str, knobs: Knobs) -> Option<ClientId> {
         let client = self.id_for(name)?;
         if usize::from(client.0) == self.clients.len() {
@@ -92,8 +93,8 @@ impl World {
         Some(client)
     }
 
-    /// Changes the knobs of a client, and resets the call counters of its faults. Data that is already cached
-    /// or delayed keeps its expiry time.
+    /// Changes the fault-injection settings of a client, and resets the call counters of its faults. Data
+    /// that is already cached or delayed keeps its expiry time.
     pub fn set(&mut self, client: ClientId, knobs: Knobs) {
         let client = &mut self.clients[usize::from(client.0)];
         (client.matched, client.knobs) = (vec![0; knobs.faults.len()], knobs);
@@ -111,17 +112,20 @@ impl World {
         &self.clients[usize::from(client.0)].knobs
     }
 
-    /// Makes the views of all clients current.
+    /// Brings all clients' views up to date with the backing directory, by discarding all cached and delayed
+    /// state.
     pub fn settle(&mut self) {
         self.past = ChangeHistories::default();
     }
 
-    /// Takes the reasons for the answers since the last call (CH-3).
+    /// Removes and returns the explanations of why answers differed from a local disk's, as collected since
+    /// the last call (CH-3).
     pub fn reasons(&mut self) -> Vec<Reason> {
         std::mem::take(&mut self.reasons)
     }
 
-    /// Returns reasons that were taken earlier to the list, ahead of any that were added since.
+    /// Puts explanations that `reasons` returned earlier back into the list, ahead of any that were added
+    /// since.
     pub fn restore_reasons(&mut self, reasons: Vec<Reason>) {
         self.reasons.splice(..0, reasons);
     }
@@ -132,13 +136,13 @@ impl World {
         self.past.oldest()
     }
 
-    /// Forgets a file that has no name any more.
+    /// Discards the simulation state of a file whose last name has been removed.
     pub fn forget(&mut self, file: FileId) {
         self.removed.remove(&file);
         self.dice.forget(file);
     }
 
-    /// The memory that changes take.
+    /// Returns the memory that the recorded changes use, in bytes.
     pub fn former_bytes(&self) -> usize {
         self.past.bytes()
     }
@@ -153,7 +157,8 @@ impl World {
         only.is_empty() || only.iter().any(|glob| call.paths.iter().any(|path| glob.covers(path)))
     }
 
-    /// The rules for this call.
+    /// Returns the preset whose rules apply to this call. No rules apply to paths outside the client's `only`
+    /// list.
     fn preset(&self, call: &Call<'_>) -> Preset {
         if self.is_covered(call) { self.knobs(call.client).preset } else { Preset::None }
     }
@@ -176,8 +181,8 @@ impl World {
         }
     }
 
-    /// Lets the client ask the server about a subject, unless the client has it cached. Returns whether the
-    /// client saw a new change.
+    /// Simulates the client asking the server about an item (`subject`), unless the client has that item
+    /// cached. Returns whether the client saw a new change.
     fn revalidate(&mut self, call: &Call<'_>, subject: &Subject, ttl: Duration) -> bool {
         if self.is_covered(call) && !self.past.of(subject.clone()).cached_for(call.client, call.now).is_zero()
         {
@@ -204,8 +209,8 @@ impl World {
         }
     }
 
-    /// Records the reason for an answer. Returns false if its cause is turned off, in which case the answer
-    /// must be what a local disk would return.
+    /// Records why an answer differs from what a local disk would return. Returns false if this cause of
+    /// differences is turned off, in which case the caller must give the local disk's answer.
     fn explain(&mut self, call: &Call<'_>, kind: &str, about: u64, text: String) -> bool {
         // Drop twelve bits, so that JSON readers can represent the value exactly.
         let cause = Cause(mix(hash(call.client.0.into(), kind.as_bytes()), about) >> 12);
@@ -216,7 +221,8 @@ impl World {
         is_on
     }
 
-    /// Notes a reason that follows from another one, or from a limit, and so cannot be turned off.
+    /// Records an explanation for the trace that cannot be turned off as a cause, because it follows from
+    /// another cause or from a limit.
     pub fn remark(&mut self, text: String) {
         self.reasons.push(Reason { text, cause: None });
     }

@@ -17,7 +17,8 @@ impl Filesystem {
     pub(super) fn stat(&mut self, call: &Call<'_>, caller: RequestOrigin) -> Result<KernelReply> {
         let truth = self.backing.stat(call.file)?;
         let mut seen = self.world.stat(call, truth);
-        // The kernel checks permissions against this answer, and a former owner must not keep its access.
+        // Report the current owner and mode, not stale ones. The kernel checks permissions against these
+        // attributes, and a former owner must not keep its access.
         if caller.allow_other {
             (seen.mode, seen.uid, seen.gid) = (truth.mode, truth.uid, truth.gid);
         }
@@ -50,8 +51,8 @@ impl Filesystem {
         let written = self.change_bytes(call, &opened, former, range, || {
             retry_on_intr(|| pwrite(&opened, bytes, offset))
         })?;
-        // Clear the set-id bits here, because the backing does not clear them for root. Set-gid without group
-        // execute permission has a different meaning, and is kept.
+        // Clear the set-id bits here, because the backing file system does not clear them for writes by root.
+        // Set-gid without group execute permission has a different meaning, and is kept.
         let set_id = former.mode & if former.mode & 0o010 == 0 { 0o4000 } else { 0o6000 };
         if clears_set_id && set_id != 0 {
             let _ = self.backing.set(
@@ -103,8 +104,8 @@ impl Filesystem {
     }
 
     /// Returns a writable file for a truncation without a handle, which is how the kernel sends `O_TRUNC`
-    /// after the open. Reuses the client's open file, because a cluster would publish an empty version when a
-    /// separate descriptor is closed.
+    /// after the open. Reuses the client's open file, because if the backing directory is in an EggsFS
+    /// cluster, closing a separate descriptor would publish an empty version of the file.
     fn open_to_truncate(&mut self, call: &Call<'_>) -> Result<Arc<File>> {
         let writer = self.handles.values().find(|handle| {
             (handle.caller.client, handle.file) == (call.client, call.file) && writes(handle.flags)
@@ -128,8 +129,8 @@ impl Filesystem {
         Err(errno)
     }
 
-    /// Runs `change`, which modifies a range of the file, and passes the previous bytes to the core if the
-    /// core needs them.
+    /// Runs `change`, which modifies a range of the file. If the simulation core needs the previous bytes for
+    /// stale reads, passes them to it.
     fn change_bytes<T>(
         &mut self,
         call: &Call<'_>,

@@ -12,23 +12,24 @@ use super::Filesystem;
 use crate::backing::Backing;
 use crate::request::{KernelReply, NewNodeKind, RequestOrigin, RequestedAttributes};
 
-/// Number of entries in one page of a listing. This is more than fit into one reply to the kernel.
+/// Number of entries in one page of a directory listing. This is more than can fit in one reply to the
+/// kernel.
 const PAGE: usize = 512;
 
 /// A directory, and a name in it.
 type NameIn<'a> = (FileId, &'a OsStr);
 
 impl Filesystem {
-    /// Looks up a name. The reply carries the backing's attributes. No program sees them, because the kernel
-    /// requests the attributes again for each `stat`.
+    /// Looks up a name. The reply carries the file's current attributes, not the client's stale view. No
+    /// program sees those attributes, because the kernel requests them again for each `stat`.
     pub(super) fn lookup(&mut self, call: &Call<'_>, name: &OsStr) -> Result<KernelReply> {
         let truth = self.backing.find(call.file, name)?;
         let seen = self.world.lookup(call, name, truth.map(|(entry, _)| entry)).ok_or(Errno::NOENT)?;
         if truth.is_none_or(|(entry, _)| entry != seen) {
             match self.backing.stat(seen.file) {
                 Ok(former) => return Ok(KernelReply::Attributes(seen.file, former)),
-                // The removed file was dropped, because there were more removed files than descriptors to
-                // keep them open.
+                // The client's stale entry points to a removed file that is no longer kept open, because
+                // there were too many removed files. Bring the client's view of the name up to date instead.
                 Err(_) => self.world.learn(call, call.file, name),
             }
         }
@@ -141,8 +142,8 @@ impl Filesystem {
         })
     }
 
-    /// Performs an NFS silly rename: if the client has the file open and NFS would keep it, renames the file
-    /// instead of letting it lose its name. Returns the renamed file.
+    /// Performs an NFS silly rename: if the client has the file open and NFS would preserve it, gives the
+    /// file a temporary name instead of unlinking it. Returns the renamed file.
     fn rename_silly(&mut self, call: &Call<'_>, place: NameIn<'_>) -> Result<Option<FileId>> {
         self.refuse_silly(call, place)?;
         let found =
@@ -177,13 +178,13 @@ impl Filesystem {
                 .find(directory, &name)
                 .is_ok_and(|found| found.is_some_and(|(entry, _)| entry.file == call.file))
         {
-            // If this fails the file stays, as on NFS.
+            // If the removal fails, the silly-renamed file remains, as it would on NFS.
             let _ = self.remove(&Call { op: Op::Unlink, file: directory, ..*call }, &name, false);
         }
     }
 
-    /// Runs `change`, which modifies directory entries, and tells the core what the names referred to before.
-    /// `linked` is a file that gains another name.
+    /// Runs `change`, which modifies directory entries, and tells the simulation core which files those
+    /// entries referred to before. `linked` is a file that gains another hard link.
     fn change_names<T>(
         &mut self,
         call: &Call<'_>,

@@ -1,5 +1,5 @@
-//! Converts answers into replies to the kernel. The kernel may cache none of them, because the core could
-//! neither make cached answers stale nor report their reasons.
+//! Converts answers into replies to the kernel. The kernel is not allowed to cache any reply, because the
+//! simulation could neither control how stale a kernel-cached answer is nor explain it.
 
 use std::time::{Duration, SystemTime};
 
@@ -27,7 +27,8 @@ pub(crate) enum ChaosReply {
     Directory(fuser::ReplyDirectory),
     StatFs(fuser::ReplyStatfs),
     Lock(fuser::ReplyLock),
-    /// Includes the size of the program's buffer. A size of 0 asks for the size of the value.
+    /// A reply about an extended attribute, and the size of the program's buffer. A size of 0 asks for the
+    /// size of the value.
     Xattr(fuser::ReplyXattr, u32),
 }
 

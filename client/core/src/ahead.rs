@@ -8,8 +8,8 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::Duration;
 
-/// Maximum distance from the end of a sequence, in read lengths, at which a read still belongs to the
-/// sequence.
+/// Maximum distance from the end of a sequence of reads, as a multiple of the read length, at which a new
+/// read still counts as continuing that sequence.
 const NEAR: u64 = 8;
 /// Number of sequential reads at which read-ahead begins.
 const READS_MIN: u32 = 3;
@@ -18,22 +18,25 @@ const AHEAD_MIN: u64 = 1 << 20;
 const AHEAD_MAX: u64 = 32 << 20;
 /// Size up to which a file is fetched whole on its second sequential read.
 const SHORT_FILE_BYTES: u64 = 8 << 20;
-/// Maximum number of sequences that are tracked for one version of a file.
+/// Maximum number of concurrent sequential readers (sequences of reads) that are tracked for one version of a
+/// file.
 const SEQUENCES_MAX: usize = 16;
-/// Time after which a sequence counts as ended if only other sequences are being read.
+/// Time without reads after which a sequence of reads counts as ended, if other sequences in the file are
+/// being read meanwhile.
 const LEFT_AFTER: Duration = Duration::from_secs(2);
-/// Minimum initial window of a new stream, in read lengths.
+/// Minimum initial read-ahead window of a new read stream, as a multiple of the read length.
 const FIRST_WINDOW_READS: u64 = 4;
 
 /// Granularity of a mount's read-ahead. Every prefetched piece is a multiple of this size.
 pub const PIECE_MIN: u64 = 1 << 20;
-/// Maximum size of a prefetched piece. A piece costs one call for each of its blocks, however long it is.
+/// Maximum size of one prefetched range (piece). A piece costs one request for each block that it touches,
+/// however long the piece is.
 pub const PIECE_MAX: u64 = 8 << 20;
 /// Minimum number of pieces in the read-ahead window, so that some arrive while others are being read.
 const PIECES_AHEAD_MIN: u64 = 4;
 
-/// Returns the length of the piece at `start`, for a read-ahead window of `ahead` bytes. A piece is aligned
-/// to its length, so that it does not straddle the usual spans and stripes.
+/// Returns the length of the range (piece) to prefetch at `start`, for a read-ahead window of `ahead` bytes.
+/// A piece is aligned to its length, so that it does not straddle spans and stripes of the usual sizes.
 pub fn piece_bytes(start: u64, ahead: u64) -> u64 {
     let wanted = (ahead / PIECES_AHEAD_MIN).clamp(PIECE_MIN, PIECE_MAX);
     1 << wanted.ilog2().min(start.trailing_zeros()).max(PIECE_MIN.ilog2())
@@ -43,7 +46,8 @@ pub fn piece_bytes(start: u64, ahead: u64) -> u64 {
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Ahead {
     reads: u32,
-    /// The offset at which the sequence began. `end` is the offset that it has reached.
+    /// The file offset at which the current sequence of reads began. `end` is the offset that the sequence
+    /// has reached.
     began: u64,
     end: u64,
     /// The length of the most recent read.
@@ -53,9 +57,10 @@ pub struct Ahead {
 }
 
 impl Ahead {
-    /// Records a read, and returns the range that should be in memory or in flight. The range starts slightly
-    /// behind the sequence, for reads that arrive late, and extends to where the sequence may get soon.
-    /// Returns `None` if the reads are not a sequence yet, so that nothing should be prefetched.
+    /// Records a read, and returns the file range that should be in memory or in flight. The range starts
+    /// slightly before the current position, for reads that arrive out of order, and extends to where the
+    /// reader may get soon. Returns `None` if the reads do not look sequential yet, so that nothing should be
+    /// prefetched.
     pub fn read(&mut self, range: Range<u64>, file_size: u64) -> Option<Range<u64>> {
         let near = self.near_bytes(&range);
         let continues_start = self.reads == 1 && self.began == 0 && range.start == self.end;
@@ -67,8 +72,9 @@ impl Ahead {
         is_sequence.then(|| self.end.saturating_sub(near)..self.end.saturating_add(ahead).min(file_size))
     }
 
-    /// Returns the distance within which a read counts as near. It scales with the read length, because with
-    /// a fixed distance, short random reads in a small file would often look like a sequence.
+    /// Returns how far a read may be from the end of the earlier reads and still count as sequential. The
+    /// distance scales with the read length, because with a fixed distance, short random reads in a small
+    /// file would often look sequential.
     fn near_bytes(&self, range: &Range<u64>) -> u64 {
         NEAR * range.end.saturating_sub(range.start).max(self.length)
     }
@@ -124,8 +130,9 @@ impl Sequences {
         ahead_max: u64,
         now: Duration,
     ) -> Option<Range<u64>> {
-        // A random read is often near one of many earlier reads. So a nearby read that is not exactly
-        // adjacent only continues the most recent read, or an established sequence.
+        // A random read is often near one of many earlier reads by chance. A read that is near a sequence but
+        // not exactly adjacent therefore continues that sequence only if it is the most recently read one, or
+        // is already being prefetched.
         let belongs = |(at, ReadAheadSequence { ahead, wanted, .. }): (usize, &ReadAheadSequence)| {
             ahead.end == range.start || ahead.is_near(&range) && (at == 0 || wanted.is_some())
         };
@@ -151,8 +158,8 @@ impl Sequences {
         });
     }
 
-    /// Reports that the most recent read has to wait. If its sequence is long, its window grows from now on,
-    /// up to `wide_bytes`.
+    /// Records that the most recent read has to wait for data. If that read belongs to a long sequence, the
+    /// sequence's read-ahead window grows from now on, up to `wide_bytes`.
     pub fn widen(&mut self, wide_bytes: u64) {
         let Some(ReadAheadSequence { ahead, .. }) = self.recent.front_mut() else { return };
         let read = ahead.end.saturating_sub(ahead.began);

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use eggs_proto::InodeId;
 
-/// The end of the chain of ancestors of a directory.
+/// The place at which the chain of a directory's ancestors ends: at the root, or somewhere that prevents
+/// reaching the root.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum End {
     Root,
@@ -13,23 +14,23 @@ pub enum End {
     Nowhere,
     /// The chain forms a cycle.
     Round,
-    /// The chain ends at this directory, whose owner is not known yet.
+    /// The chain ends at this directory, whose parent (owner) is not known yet.
     Unknown(InodeId),
 }
 
 /// The known owners (parents) of directories.
 #[derive(Debug, Default)]
 pub struct Ancestry {
-    /// Maps each known directory to one of its ancestors, initially its owner. Every lookup compresses the
-    /// paths that it follows, so that long chains are rarely walked.
+    /// Maps each known directory to one of its ancestors, initially its parent (owner). Every lookup
+    /// compresses the paths that it follows, so that long chains are rarely walked.
     above: BTreeMap<InodeId, InodeId>,
-    /// Directories whose owner is one of their own descendants.
+    /// Directories whose recorded parent (owner) is one of their own descendants.
     round: BTreeSet<InodeId>,
 }
 
 impl Ancestry {
-    /// Creates an ancestry that knows only the `lost` directories. No name points to them, whichever owner
-    /// they record.
+    /// Creates an ancestry that knows only the `lost` directories. No directory entry points to those
+    /// directories, regardless of which parent they record.
     pub fn new(lost: &BTreeSet<InodeId>) -> Ancestry {
         let above = lost.iter().map(|&directory| (directory, InodeId::NULL)).collect();
         Ancestry { above, round: BTreeSet::new() }
@@ -40,7 +41,7 @@ impl Ancestry {
         self.above.len()
     }
 
-    /// Records the owner of a directory. An `owner` of `None` means that the directory no longer exists. Only
+    /// Records the parent (`owner`) of a directory. `None` means that the directory no longer exists. Only
     /// the first report for each directory counts.
     pub fn learn(&mut self, directory: InodeId, owner: Option<InodeId>) {
         if self.end(directory) != End::Unknown(directory) {

@@ -9,10 +9,10 @@ use eggs_proto::BlockId;
 use crate::crc::{Crc, join};
 use crate::span::{Body, StoredSpan};
 
-/// A full cache counts as being scanned if all its contents were used within this time. Plain LRU would never
-/// hit during a scan.
+/// A full cache is assumed to be under a sequential scan if all its contents were used within this time. With
+/// plain LRU eviction, such a scan would never get a hit.
 pub const SCAN_WITHIN: Duration = Duration::from_secs(3600);
-/// Admission ratio during a scan: one in `ADMITTED_OF` new spans is admitted.
+/// While the cache is under a sequential scan, only one in `ADMITTED_OF` new spans is admitted to it.
 const ADMITTED_OF: u32 = 8;
 /// Number of age buckets for each doubling of age. Ages are distinguished if they differ by about a tenth.
 const STEPS_PER_DOUBLING: u32 = 8;
@@ -20,8 +20,8 @@ const STEPS_PER_DOUBLING: u32 = 8;
 /// Number of bytes covered by each of the checksums that follow a span in its cache file.
 const PAGE_BYTES: u32 = 4096;
 const SUM_BYTES: u32 = 4;
-/// Minimum size of a span with page checksums. Shorter spans have short cells, and the checksums could take
-/// up an additional page.
+/// Minimum size of a span that is cached with page checksums. A shorter span has short cells, which are cheap
+/// to verify whole, and its checksums could take up an additional page.
 const SUMMED_SPAN_BYTES_MIN: u32 = 256 << 10;
 
 /// The file of a span in the cache: the span's bytes, and then a CRC-32 for each page of them, little-endian.
@@ -59,7 +59,7 @@ impl SpanFile {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PageRanges {
     pub bytes: Range<u32>,
-    /// The range that holds the checksums of all pages in the cells being read.
+    /// The range of the cache file that holds the checksums of all pages in the cells being read.
     pub sums: Range<u32>,
 }
 
@@ -122,9 +122,9 @@ impl Cells {
         (has_sums && is_small).then(|| PageRanges { bytes, sums: self.file().sums_of(self.range.clone()) })
     }
 
-    /// Returns whether `bytes` are the pages that were written (CA-1). The stored checksums are not trusted
-    /// either: they only stand in for the other pages, and the combination must match the CRCs in the
-    /// metadata.
+    /// Returns whether `bytes` are the pages that were written (CA-1). The cached page checksums (`sums`) are
+    /// not trusted by themselves. They only substitute for the pages that were not read, and the combined
+    /// result must match the cell CRCs in the metadata.
     pub fn have_pages(&self, pages: &PageRanges, bytes: &[u8], sums: &[u8]) -> bool {
         if bytes.len() != pages.bytes.len() || sums.len() != pages.sums.len() {
             return false;
@@ -149,8 +149,8 @@ impl Cells {
     }
 }
 
-/// Returns whether a new span is admitted to a cache that is being scanned. The result is the same in every
-/// pass of the scan, so that admitted spans produce hits.
+/// Returns whether a new span is admitted to a cache that is under a sequential scan. The result is the same
+/// each time the scan repeats, so that admitted spans produce hits.
 pub fn gets_in_during_scan(block: BlockId) -> bool {
     crc32fast::hash(&block.0.to_le_bytes()).is_multiple_of(ADMITTED_OF)
 }
@@ -159,8 +159,8 @@ pub fn gets_in_during_scan(block: BlockId) -> bool {
 #[derive(Debug, Clone, Default)]
 pub struct Ages(Vec<u64>);
 
-/// Selects the files to evict: all that are older than one step (bucket) of [`Ages`], and some bytes from
-/// that step.
+/// Selects the cache files to evict: all files that are older than one bucket (`step`) of the [`Ages`]
+/// histogram, and a given number of bytes from that bucket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Eviction {
     step: usize,
@@ -184,8 +184,9 @@ impl Ages {
         self.0.iter().sum()
     }
 
-    /// Plans an eviction that leaves a tenth of `limit` free, if less than a twentieth is free. The gap keeps
-    /// walks of the cache rare. Returns `None` if there is enough free space.
+    /// Plans an eviction that leaves a tenth of `limit` free, if less than a twentieth is free. The
+    /// difference between the two thresholds keeps walks of the cache directory rare. Returns `None` if there
+    /// is enough free space.
     pub fn eviction(&self, limit: u64) -> Option<Eviction> {
         if self.total() <= limit - limit / 20 {
             return None;

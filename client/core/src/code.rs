@@ -74,8 +74,8 @@ impl Code {
         Ok(())
     }
 
-    /// Computes the `wanted` cells, of data or parity, from any `data` cells that exist, given with their
-    /// indexes.
+    /// Computes the data or parity cells whose indexes are in `wanted`. `there` lists existing cells with
+    /// their indexes, and must have exactly as many cells as the code has data cells.
     pub fn rebuild(&self, there: &[(usize, &[u8])], wanted: &[usize]) -> Result<Vec<Vec<u8>>, CodeError> {
         let length = there.first().map_or(0, |(_, cell)| cell.len());
         let sound = there.len() == self.data

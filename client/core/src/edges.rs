@@ -1,12 +1,14 @@
-//! Finds directories whose names are inconsistent with their owners, using little memory.
+//! Finds directories whose directory entries are inconsistent with their recorded parents (owners), using
+//! little memory.
 //!
-//! A directory records which directory owns it, and a name records which directory it points to. In a
-//! consistent tree, both sides describe the same edges from parent to child, each exactly once. A cluster may
-//! have any number of edges, and `fsck` reads the two sides at different places and times. So [`Edges`] adds
-//! the edges reported by directories and subtracts the edges reported by names, in a table whose size does
-//! not depend on the number of edges. Matching edges cancel out, and the rest can be read from the table
-//! unless there are too many. Loans between shards are compared in the same table, as edges from lender to
-//! borrower.
+//! A directory records which directory owns it, and a directory entry (a name) records which directory it
+//! points to. In a consistent tree, both sides describe the same edges from parent to child, each exactly
+//! once. A cluster may have any number of edges, and `fsck` reads the two sides at different places and
+//! times. So [`Edges`] adds the edges reported by directories and subtracts the edges reported by names, in a
+//! table whose size does not depend on the number of edges. Matching edges cancel out, and the rest can be
+//! read from the table unless there are too many. Records of data that is shared between files on different
+//! shards (loans) are compared in the same table, as edges from the source file (lender) to the file that
+//! shares its data (borrower).
 //!
 //! This is an invertible Bloom lookup table (Goodrich and Mitzenmacher 2011). Each edge is in three cells. An
 //! edge that is alone in a cell can be read there, and is then removed from the other two cells, which may
@@ -14,30 +16,36 @@
 
 use eggs_proto::InodeId;
 
-/// Number of cells in each third of the table. An edge is in one cell of each third.
+/// Number of cells in each third of the invertible Bloom lookup table. Each parent-child edge is added to one
+/// cell in each third.
 const THIRD: usize = 1 << 17;
-/// Number of parts into which a share with too many differences is split.
+/// Number of parts into which a subset of the parent-child edges (a share) is split if it has too many
+/// mismatches to decode.
 const SPLIT: u64 = 16;
 
-/// An edge that directories and names report a different number of times.
+/// A parent-child relation (edge) on which the child's recorded parent and the parent's directory entries
+/// disagree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Difference {
     pub parent: InodeId,
     pub child: InodeId,
-    /// The number of ownership records minus the number of names. 1 means that the parent owns the child but
-    /// has no name for it. A negative value counts the parent's excess names for the child.
+    /// How often the child records this parent, minus the number of the parent's directory entries for the
+    /// child. 1 means that the child records the parent, but the parent has no entry for it. A negative value
+    /// counts the parent's excess entries for the child.
     pub surplus: i64,
 }
 
 impl Difference {
-    /// Returns whether the edge is a loan from the parent to the child. A positive surplus then means that
-    /// only the lender has recorded it.
+    /// Returns whether this mismatch concerns shared file data (a loan) rather than a directory. `parent` is
+    /// then the source file, and `child` is the file that shares its data. A positive surplus means that only
+    /// the source file's shard has recorded the sharing.
     pub fn is_loan(&self) -> bool {
         !self.child.is_directory()
     }
 }
 
-/// A subset of all edges, selected by a hash.
+/// A subset of all parent-child edges, selected by a hash, so that the edges can be compared in several
+/// passes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Share {
     of: u64,
@@ -47,7 +55,7 @@ pub struct Share {
 impl Share {
     pub const ALL: Share = Share { of: 1, number: 0 };
 
-    /// Splits the share into smaller shares that together contain the same edges.
+    /// Splits this subset of edges into smaller subsets that together contain the same edges.
     pub fn split(self) -> impl Iterator<Item = Share> {
         (0..SPLIT).map(move |n| Share { of: self.of * SPLIT, number: self.number + n * self.of })
     }
@@ -57,7 +65,8 @@ impl Share {
     }
 }
 
-/// One cell of the table, which holds sums over its edges, each weighted by how often it was added.
+/// One cell of the invertible Bloom lookup table. It contains sums over the parent-child edges that hash to
+/// it, each weighted by how often the edge was added.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct EdgeSums {
     count: i64,
@@ -81,7 +90,8 @@ impl EdgeSums {
     }
 }
 
-/// Tracks the edges of a share that directories and names report a different number of times.
+/// Finds, within one subset of the parent-child edges (a share), those on which the children's recorded
+/// parents and the parents' directory entries disagree.
 #[derive(Debug)]
 pub struct Edges {
     share: Share,
@@ -93,22 +103,23 @@ impl Edges {
         Edges { share, cells: vec![EdgeSums::default(); 3 * THIRD] }
     }
 
-    /// Records that the directory `child` names `parent` as its owner.
+    /// Records that the directory `child` stores `parent` as its parent (owner).
     pub fn owned(&mut self, parent: InodeId, child: InodeId) {
         self.add(parent, child, 1);
     }
 
-    /// Records that a name in `parent` points to the directory `child`.
+    /// Records that a directory entry in `parent` points to the directory `child`.
     pub fn named(&mut self, parent: InodeId, child: InodeId) {
         self.add(parent, child, -1);
     }
 
-    /// Records that the lender's shard has this loan.
+    /// Records that, according to the shard of the source file `lender`, the file `borrower` shares its data.
     pub fn lent(&mut self, lender: InodeId, borrower: InodeId) {
         self.add(lender, borrower, 1);
     }
 
-    /// Records that the borrower's shard lists this loan.
+    /// Records that, according to the shard of the file `borrower`, that file shares data of the source file
+    /// `lender`.
     pub fn borrowed(&mut self, lender: InodeId, borrower: InodeId) {
         self.add(lender, borrower, -1);
     }
@@ -128,8 +139,9 @@ impl Edges {
         }
     }
 
-    /// Returns the edges that have not cancelled out. Returns `None` if there are too many, in which case
-    /// they must be found share by share.
+    /// Returns the edges that only one side has reported, or that were reported too often. Returns `None` if
+    /// there are too many to decode, in which case the comparison must be repeated on smaller subsets of the
+    /// edges (shares).
     pub fn differences(mut self) -> Option<Vec<Difference>> {
         let mut found = Vec::new();
         let mut waiting = (0..self.cells.len()).collect::<Vec<_>>();

@@ -26,8 +26,8 @@ pub struct Encoded {
     parity: Vec<Bytes>,
 }
 
-/// Encodes `span`, which has from 1 byte up to the layout's capacity. Its buffer is padded in place. `spare`
-/// has buffers that are reused for the parity blocks if they are large enough.
+/// Erasure-codes `span`, whose length is between 1 byte and the layout's capacity. The span's buffer is
+/// padded in place. The buffers in `spare` are reused for the parity blocks if they are large enough.
 pub fn encode(mut span: BytesMut, layout: Layout, spare: &mut Vec<BytesMut>) -> Result<Encoded, CodeError> {
     let size = span.len();
     if size == 0 || size > layout.capacity() {

@@ -11,7 +11,8 @@ use eggs_proto::BlockServiceId;
 
 /// Fetches shorter than this are never queued, since a program is probably waiting for them.
 pub const LONG_FETCH_BYTES: u64 = 1 << 20;
-/// Two fetches of the usual size may always run, so that the link does not idle between them.
+/// Number of bytes that may always be in flight from a host. This allows two fetches of the usual size, so
+/// that the link does not idle between them.
 const RUNNING_BYTES_MIN: u64 = 4 << 20;
 /// The half-life of the decaying count of delivered bytes.
 const HALF_LIFE: Duration = Duration::from_millis(250);
@@ -108,9 +109,9 @@ pub struct Source<H> {
     pub is_parity: bool,
 }
 
-/// Chooses `needed` blocks, any of which suffice to read whole stripes, and returns the disks of the rest:
-/// the blocks with the longest queues. Parity costs CPU time, so it is chosen only if that saves waiting for
-/// more than one fetch of `bytes`.
+/// Chooses the `needed` blocks with the shortest fetch queues, and returns the disks of the blocks that were
+/// not chosen. Any `needed` blocks suffice to read whole stripes. Decoding from parity costs CPU time, so a
+/// parity block is chosen only if that saves waiting for more than one fetch of `bytes`.
 pub fn passed_over<H: PartialEq>(
     mut sources: Vec<Source<H>>,
     needed: usize,

@@ -49,26 +49,30 @@ pub use self::scope::changed_by;
 #[doc(hidden)]
 pub use self::{Barrier as Mark, Bypass as Pass, HoldSequence as Ticket};
 
-/// The lifetime of a lease, which is how long other clients wait for a holder that has died.
+/// The lifetime of the lease that covers a client's write delegations. Other clients wait this long if that
+/// client has died.
 pub const LIFETIME: Duration = Duration::from_secs(5);
 /// Maximum number of directories that are remembered as busy or contended. Beyond it, most entries are stale,
 /// so all are dropped.
 const REMEMBERED_MAX: usize = 4096;
-/// Maximum number of failures that are kept until the shell takes them. Later ones are dropped.
+/// Maximum number of failed changes that are kept until the I/O layer collects them. Later failures are
+/// dropped.
 const FAILURES_MAX: usize = 1024;
 
 /// A position in the total order of everything that a client has queued, requested and learned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct HoldSequence(u64);
 
-/// A barrier that covers everything queued up to a sequence, for one shard or for all shards.
+/// Identifies the queued changes that a request must wait for: all changes up to a sequence number, on one
+/// shard or on all shards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Barrier {
     shard: Option<ShardId>,
     sequence: HoldSequence,
 }
 
-/// The client's monotonic clock, which keeps running while the host is suspended, and the cluster's time.
+/// The current time, both on the client's monotonic clock, which keeps running while the host is suspended,
+/// and on the cluster's clock.
 #[derive(Debug, Clone, Copy)]
 pub struct Now {
     pub steady: Duration,
@@ -84,22 +88,24 @@ pub struct Failure {
     /// The affected name. Empty for a change of attributes, in which case `directory` is the inode itself.
     pub name: Bytes,
     pub error: pb::Error,
-    /// The name under which the contents can be undeleted.
+    /// The name of the deleted entry under which the file's contents were preserved, and from which they can
+    /// be undeleted.
     pub buried_as: Option<Bytes>,
-    /// The directory of `buried_as`.
+    /// The directory that has the deleted entry `buried_as`, in which the file's contents were preserved.
     pub buried_in: InodeId,
 }
 
-/// A temporary block on removals and renames after a queue has failed (HO-7). Programs do not know of the
-/// failure yet, and may be about to remove the source of the lost data.
+/// A temporary ban on removals and renames after a queued change has failed (HO-7). Programs do not know of
+/// the failure yet, and may be about to remove the source from which the lost data was copied.
 #[derive(Debug)]
 struct Halt {
     error: pb::Error,
-    /// The sequence at which the halt began. Removals requested earlier are refused however long they have
-    /// waited.
+    /// The sequence number at which the ban on removals began. Removals that were requested earlier are
+    /// rejected, however long they have waited.
     began: HoldSequence,
     until: Duration,
-    /// The sequence at which a program was notified of the failure. Removals requested later are not refused.
+    /// The sequence number at which a program was notified of the failed change. Removals that are requested
+    /// later are not rejected.
     acknowledged: Option<HoldSequence>,
 }
 
@@ -107,8 +113,8 @@ struct Halt {
 #[derive(Debug)]
 pub enum Read {
     Answered(Box<shard_reply::Result>),
-    /// Send the request, which may have been modified, once the barrier has passed. Then call
-    /// [`Holds::on_read_reply`].
+    /// Send the request, which may have been modified, once the queued changes up to the barrier have been
+    /// applied. Then call [`Holds::on_read_reply`].
     Send(Barrier, HoldSequence),
 }
 
@@ -118,14 +124,15 @@ pub enum Change {
     Answered(Box<pb::WriteResult>),
     /// The change is queued. Wait for [`Holds::outcome`], or call [`Holds::abandon`].
     Awaited(HoldSequence),
-    /// Try again after a job has finished.
+    /// Submit the change again after one of the background requests (jobs) has finished.
     Later,
     /// The change cannot be queued. Send it directly, using [`Holds::pass`].
     Unforeseen,
 }
 
-/// A write that bypasses the queue. Send it once the barrier has passed, unless it has a [`Holds::refusal`].
-/// Then call [`Holds::have_written`], or [`Holds::have_passed`] if it has no results.
+/// A write that bypasses the queue of delegated changes. Send it once the queued changes up to its barrier
+/// have been applied, unless [`Holds::refusal`] rejects it. Then call [`Holds::have_written`], or
+/// [`Holds::have_passed`] if the write returned no results.
 #[derive(Debug)]
 pub struct Bypass {
     pub after: Barrier,
@@ -136,17 +143,18 @@ pub struct Bypass {
     expectation: Option<Box<Expectation>>,
 }
 
-/// The point at which a change may be acknowledged.
+/// Specifies when a queued change may be acknowledged to the program: before it is durable, or only
+/// afterwards.
 #[expect(
     clippy::large_enum_variant,
     reason = "it is passed once for each change, and a box would cost an allocation"
 )]
 #[derive(Debug, Clone, PartialEq)]
 pub enum Urgency {
-    /// The client's mode decides when the change is acknowledged.
+    /// The client's configured mode decides whether the change is acknowledged before it is durable.
     Usual,
-    /// The change is acknowledged before it is durable, in every mode. A `HardLink` is queued only with this
-    /// urgency, since its result has no ids.
+    /// The change is acknowledged before it is durable, regardless of the client's mode. A `HardLink` is
+    /// queued only with this setting, because its predicted result lacks the ids of the links.
     Deferred,
     /// The change is a `PutSmall` whose contents need blocks, which are stored according to these policies.
     WithBlocks(pb::Policies),
@@ -161,7 +169,7 @@ pub struct Holds {
     shared: SharedState,
 }
 
-/// State that all holders of a client share.
+/// State that is shared by all of a client's per-shard write delegation managers (holders).
 #[derive(Debug, Default)]
 struct SharedState {
     /// Whether changes are acknowledged before they are durable.
@@ -171,12 +179,14 @@ struct SharedState {
     activity: DirectoryActivity,
     token: u64,
     last: HoldSequence,
-    /// Names that writes in flight may change. The empty name stands for the attributes of its inode.
+    /// The directory entries that unqueued writes in flight may change, each with the number of such writes.
+    /// An empty name stands for the attributes of its inode.
     passing: BTreeMap<Place, u32>,
-    /// Directories that other clients use, each with the time until which this client does not try to hold
-    /// it.
+    /// Directories that other clients use, each with the time until which this client does not request a
+    /// write delegation for it.
     contended: BTreeMap<InodeId, Duration>,
-    /// No directory is held before this time, so that programs see errors immediately.
+    /// No write delegation is requested before this time. Changes are sent directly meanwhile, so that
+    /// programs see errors immediately.
     paused_until: Duration,
     outcomes: BTreeMap<HoldSequence, pb::WriteResult>,
     failures: Vec<Failure>,
@@ -184,7 +194,8 @@ struct SharedState {
     halt: Option<Halt>,
     /// See [`Holds::set_top`].
     top: Option<InodeId>,
-    /// Maps the ids that programs have seen to the real ids of inodes that were created without the lease.
+    /// Maps the predicted inode ids that programs have seen to the real ids. The two differ for inodes whose
+    /// creation was replayed after the lease had ended.
     renumbered: BTreeMap<u64, u64>,
 }
 
@@ -207,7 +218,8 @@ impl SharedState {
         self.activity.disown(directory);
     }
 
-    /// Returns the error for a removal that was requested at sequence `asked`, if a halt applies to it.
+    /// Returns the error for a removal that was requested at sequence `asked`, if removals are banned
+    /// (halted) because a queued change has failed.
     fn halted(&self, asked: HoldSequence, now: Duration) -> Option<pb::Error> {
         let halt = self.halt.as_ref().filter(|halt| asked < halt.began || now < halt.until)?;
         halt.acknowledged.is_none_or(|at| asked < at).then(|| halt.error.clone())
@@ -222,21 +234,22 @@ impl SharedState {
 }
 
 impl Holds {
-    /// Creates the state for a client. `token` is a random number. If `defers` is true, changes are
-    /// acknowledged before they are durable.
+    /// Creates a client's write delegation state. `token` is a random number that identifies the client's own
+    /// requests to the shards. If `defers` is true, changes are acknowledged before they are durable.
     pub fn new(name: String, token: u64, defers: bool) -> Holds {
         let shared = SharedState { defers, token: token.max(1), ..SharedState::default() };
         Holds { name, holders: BTreeMap::new(), shared }
     }
 
-    /// Sets the directory below which the client works. That directory receives the contents of files whose
-    /// own directories are gone.
+    /// Sets the directory below which the client works. If a queued file cannot be saved because its own
+    /// directory is gone, its contents are preserved as a deleted entry in `top`.
     pub fn set_top(&mut self, top: InodeId) {
         self.shared.top = Some(top);
     }
 
-    /// Sets whether shards recall a hold before another client changes the attributes of a file in the held
-    /// directory, as they do from level 4 on. Otherwise file attributes are cached for only a second.
+    /// Sets whether shards recall a directory's write delegation before another client changes the attributes
+    /// of a file in that directory, as they do from feature level 4 on. Otherwise file attributes are cached
+    /// for only a second.
     pub fn set_covers_files(&mut self, covers_files: bool) {
         self.shared.covers_files = covers_files;
     }
@@ -245,7 +258,8 @@ impl Holds {
         self.shared.defers
     }
 
-    /// Returns the token that walks, listings and writes present in order to bypass this client's own holds.
+    /// Returns the token that this client's lookups, listings and writes present, so that they are not
+    /// blocked by the client's own write delegations.
     pub fn token(&self) -> u64 {
         self.shared.token
     }
@@ -257,8 +271,8 @@ impl Holds {
         match op {
             shard_request::Op::Walk(walk) if walk.at == 0 => {
                 walk.token = self.shared.token;
-                // Further names may be in any directory, so while changes are queued they are looked up one
-                // by one.
+                // Drop the request's second lookup while changes are queued. That lookup may be in any
+                // directory, so it must be sent separately.
                 walk.second = walk.second.take().filter(|_| !is_behind);
                 walk.second.iter_mut().for_each(|second| second.token = self.shared.token);
             }
@@ -285,7 +299,8 @@ impl Holds {
         Read::Send(self.hurry(Some(shard), after), asked)
     }
 
-    /// Processes the reply to a read that was sent, and updates the attributes in it with the queued changes.
+    /// Processes the shard's reply to a read, and updates the attributes in that reply to reflect the changes
+    /// that are still queued.
     pub fn on_read_reply(
         &mut self,
         op: &shard_request::Op,
@@ -310,7 +325,8 @@ impl Holds {
         self.on_read_reply(op, asked, reply, now);
     }
 
-    /// Queues a change if its result can be predicted. Takes a hold on a directory that changes often.
+    /// Queues a change if its result can be predicted. Requests a write delegation (hold) for a directory
+    /// that changes often.
     pub fn change(&mut self, shard: ShardId, op: &Op, urgency: Urgency, now: Now) -> Change {
         let is_halted = scope::removes(op) && self.shared.halted(self.shared.last, now.steady).is_some();
         if is_halted {
@@ -324,8 +340,9 @@ impl Holds {
         }
         let mut is_taking = false;
         for directory in self.worth_holding(op).into_iter().filter(|directory| directory.shard() == shard) {
-            // Count only the usual urgency, because a change that cannot be predicted with another urgency is
-            // retried with the usual one.
+            // Count the change as directory activity only with the usual urgency. A change that cannot be
+            // predicted with another urgency is resubmitted with the usual one, and would otherwise count
+            // twice.
             if urgency == Urgency::Usual {
                 self.take_if_busy(directory, now.steady);
             }
@@ -342,8 +359,8 @@ impl Holds {
     }
 
     /// Returns whether a change must wait for the queues of other shards. Queues are not ordered relative to
-    /// each other, so a change that deletes a file waits for contents in the other queues, which may be a
-    /// copy of that file (HO-7).
+    /// each other, so a change that deletes a file must wait for any file contents in the other queues,
+    /// because they may be a copy of the deleted file (HO-7).
     fn follows_other_queues(&mut self, shard: ShardId, op: &Op) -> bool {
         if !self.shared.defers || !self.holders.iter().any(|(&of, holder)| of != shard && holder.bytes > 0) {
             return false;
@@ -359,7 +376,8 @@ impl Holds {
         }
     }
 
-    /// The result of an awaited change, once it is durable or refused.
+    /// Removes and returns the result of a queued change that the caller is waiting for. Returns `None` until
+    /// the change is durable or rejected.
     pub fn outcome(&mut self, sequence: HoldSequence) -> Option<pb::WriteResult> {
         self.shared.outcomes.remove(&sequence)
     }
@@ -374,17 +392,17 @@ impl Holds {
         }
     }
 
-    /// Rewrites a write to use the real ids of inodes that were created without the lease, so that files that
-    /// were open at the time can still be saved. Call this before [`Holds::change`], and again before the
-    /// write is sent.
+    /// Replaces predicted inode ids in a write with the real ids, for inodes whose creation was replayed
+    /// after the lease had ended. Files that were open at that time can then still be saved. Call this before
+    /// [`Holds::change`], and again before the write is sent.
     pub fn renumber(&self, ops: &mut [Op]) {
         if !self.shared.renumbered.is_empty() {
             ops.iter_mut().for_each(|op| self.shared.renumber(op));
         }
     }
 
-    /// Rewrites the inode ids in a read of the contents of a file that was opened from memory. Call this once
-    /// the barrier has passed.
+    /// Replaces predicted inode ids with the real ids in a request that reads the contents of a file that was
+    /// opened from the cache. Call this once the queued changes that the read waits for have been applied.
     pub fn renumber_read(&self, op: &mut shard_request::Op) {
         match op {
             shard_request::Op::GetSpans(op) => op.file = self.shared.real(op.file),
@@ -395,7 +413,8 @@ impl Holds {
         }
     }
 
-    /// Returns whether an inode was created without the lease, and so has a different id than programs saw.
+    /// Returns whether an inode's creation was replayed after the lease had ended, so that its real id
+    /// differs from the predicted id that programs saw.
     pub fn is_renumbered(&self, inode: InodeId) -> bool {
         self.shared.real(inode.0) != inode.0
     }
@@ -423,19 +442,20 @@ impl Holds {
         }
         self.forget(&names);
         let after = if waits_for_all { self.sync() } else { self.hurry(Some(shard), after) };
-        // A writer preserves unfinished contents with a link followed by an unlink, which does not count as a
-        // removal.
+        // A request counts as a removal only if all its operations remove names. This exempts the link
+        // followed by an unlink with which a writer preserves unfinished contents.
         let removes = ops.iter().all(scope::removes);
         Bypass { after, shard, names, asked: self.shared.last, removes, expectation }
     }
 
-    /// Returns the reason why a write whose barrier has passed must not be sent, if there is one.
+    /// Returns the error for a write that bypasses the queue, if the write removes a name while removals are
+    /// banned after a failed change. Call this once the write's barrier has passed.
     pub fn refusal(&self, bypass: &Bypass, now: Duration) -> Option<pb::Error> {
         self.shared.halted(bypass.asked, now).filter(|_| bypass.removes)
     }
 
-    /// Returns the reason why a transaction must not be sent, if there is one. `barrier` comes from
-    /// [`Holds::transact`].
+    /// Returns the error for a coordinator transaction, if it removes or moves a name while removals are
+    /// banned after a failed change. `barrier` comes from [`Holds::transact`].
     pub fn refusal_of_transaction(
         &self,
         op: &crossdir_request::Op,
@@ -455,8 +475,8 @@ impl Holds {
     }
 
     /// Finishes a write that bypassed the queue. If `is_answered` is false, the write may still take effect.
-    /// In that case all holds are released, and the token changes so that the write cannot bypass later
-    /// holds.
+    /// In that case all write delegations (holds) are released, and the client's token changes so that the
+    /// delayed write cannot bypass later delegations.
     pub fn have_passed(&mut self, Bypass { names, .. }: Bypass, is_answered: bool) {
         self.forget(&names);
         if !is_answered && !names.is_empty() {
@@ -480,8 +500,8 @@ impl Holds {
         }
     }
 
-    /// Releases the directories that a transaction needs. Send the transaction to the coordinator once the
-    /// barrier has passed.
+    /// Releases the write delegations on the directories that a transaction changes. Send the transaction to
+    /// the coordinator once the queued changes up to the returned barrier have been applied.
     pub fn transact(&mut self, op: &crossdir_request::Op, now: Duration) -> Barrier {
         for directory in scope::of_transaction(op) {
             if let Some(holder) = self.holders.get_mut(&directory.shard()).filter(|it| it.has(directory)) {
@@ -513,12 +533,12 @@ impl Holds {
         selected.all(|(_, holder)| holder.has_passed(sequence))
     }
 
-    /// Sends the queues, and then ends the leases.
+    /// Starts to shut down all write delegations: sends the queued changes, and then ends the leases.
     pub fn end(&mut self) {
         self.holders.values_mut().for_each(ShardHolder::retire);
     }
 
-    /// Whether no lease is left.
+    /// Returns whether the client has no write delegation lease left on any shard.
     pub fn is_idle(&self) -> bool {
         self.holders.is_empty()
     }
@@ -537,8 +557,8 @@ impl Holds {
         self.holders.values().flat_map(ShardHolder::unsent).collect()
     }
 
-    /// Returns the jobs to start now. Call this after every other call that may have created jobs, and at
-    /// [`Holds::due_at`].
+    /// Returns the background requests (jobs) to start now. Call this after every other call that may have
+    /// created jobs, and at the time that [`Holds::due_at`] returns.
     pub fn jobs(&mut self, now: Duration) -> Vec<Job> {
         self.holders.values_mut().for_each(|holder| holder.skip_late(now, &mut self.shared));
         self.holders.values_mut().flat_map(|holder| holder.jobs(&self.name, now, &self.shared)).collect()

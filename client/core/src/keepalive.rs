@@ -10,16 +10,17 @@ use std::time::Duration;
 use eggs_proto::limits::EDEN_DEADLINE;
 use eggs_proto::{InodeId, ShardId};
 
-/// Time after which a file's deadline is extended: a quarter of the deadline's length.
+/// Time after which the deadline of a file that is being written is extended by a keep-alive request: a
+/// quarter of the deadline's length.
 pub const KEEP_AFTER: Duration = Duration::from_secs(EDEN_DEADLINE.as_secs() / 4);
 /// Retry delay after an unanswered request. It is long enough for a leader election or a short partition to
 /// end.
 const RETRY_AFTER: Duration = Duration::from_secs(20);
-/// Files that become due within this time are extended together with the files that are due now, so that a
-/// client that writes many files rarely wakes up.
+/// Files whose keep-alive requests are due within this time are included in the request that is sent now, so
+/// that a client that writes many files rarely wakes up.
 const SOON: Duration = Duration::from_secs(60);
-/// Maximum number of files per request. The shard writes a row for each file, which may contain the CRCs of a
-/// whole span (37 KiB).
+/// Maximum number of files per keep-alive request. The shard rewrites a row for each file, and that row may
+/// contain the CRCs of a whole span (37 KiB).
 const FILES_MAX: usize = 128;
 
 /// Files of one shard, with their cookies, whose deadlines are extended in one request.
@@ -36,8 +37,8 @@ pub struct Keeper {
 struct KeptAliveFile {
     cookie: u64,
     due: Duration,
-    /// Whether another process may continue the file, in which case this client does not abandon it on
-    /// shutdown.
+    /// Whether another process may resume writing the file, in which case this client does not abandon the
+    /// file on shutdown.
     left: bool,
 }
 
@@ -58,8 +59,8 @@ impl Keeper {
         }
     }
 
-    /// Marks `file` to be left in place until its deadline when this client shuts down, so that another
-    /// process can continue it.
+    /// Marks the unfinished `file` to be kept until its deadline, instead of being abandoned when this client
+    /// shuts down, so that another process can resume writing it.
     pub fn leave(&mut self, file: InodeId) {
         if let Some(writing) = self.files.get_mut(&file) {
             writing.left = true;
@@ -91,8 +92,8 @@ impl Keeper {
         batches
     }
 
-    /// Ends all writing, so that no new file can be begun. Returns the files that should be abandoned, which
-    /// excludes files that another process may continue.
+    /// Stops tracking all files, and prevents new files from being started. Returns the unfinished files that
+    /// should be abandoned, which excludes those that another process may resume writing.
     pub fn end(&mut self) -> Vec<Batch> {
         self.ended = true;
         let mut batches = Vec::new();

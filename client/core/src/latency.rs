@@ -33,11 +33,12 @@ const SIZE_FIRST: u64 = 64 << 10;
 const HEDGE_MIN: Duration = Duration::from_millis(2);
 /// Time that is added to `HEDGE_MIN` for each MiB of a fetch.
 const HEDGE_MIN_PER_MIB: Duration = Duration::from_millis(6);
-/// Hedge delay while there are no samples, plus the same again for each MiB. A copy starts with many large
-/// concurrent fetches, and fetching other blocks to reconstruct from would only delay all of them.
+/// Delay before a hedged request while there are no latency samples. The same time is added again for each
+/// MiB of the fetch. The delay is generous because copying a file starts with many large concurrent fetches,
+/// and hedging would only delay all of them.
 const HEDGE_FIRST: Duration = Duration::from_millis(50);
-/// A fetch is late once it takes this multiple of the other services' latency, regardless of its own
-/// service's history.
+/// A fetch counts as late once it takes this multiple of the other block services' latency, regardless of the
+/// history of the service that it was sent to.
 const OTHERS_TIMES: u32 = 2;
 
 /// How long a service is avoided as a first choice after it first counts as slow.
@@ -48,8 +49,8 @@ const SLOW_MAX: Duration = Duration::from_secs(8);
 /// Number of consecutive late fetches after which a service counts as slow. Any service can be late once.
 const STRIKES: u32 = 2;
 
-/// Each hedge costs the budget that [`FETCHES_PER_HEDGE`] fetches earn. The budget can accumulate up to
-/// [`HEDGES_SAVED`] hedges.
+/// Limits on hedged requests. The budget grows by one hedge for every [`FETCHES_PER_HEDGE`] fetches, and can
+/// accumulate up to [`HEDGES_SAVED`] hedges.
 const FETCHES_PER_HEDGE: u32 = 10;
 const HEDGES_SAVED: u32 = 64;
 
@@ -58,7 +59,8 @@ const HEDGES_SAVED: u32 = 64;
 struct Samples {
     micros: Vec<u32>,
     next: usize,
-    /// The percentile of the samples, once there are enough. Recomputed every [`SAMPLES_MIN`] samples.
+    /// The latency in microseconds at the `PERCENTILE`th percentile of the samples, once there are enough.
+    /// Recomputed every [`SAMPLES_MIN`] samples.
     percentile: Option<u32>,
 }
 
@@ -87,7 +89,7 @@ struct ServiceLatency {
     by_size: [Samples; SIZES],
     strikes: u32,
     slow_for: Duration,
-    /// Time on the driver's clock until which the service is avoided.
+    /// Time, on the caller's clock, until which this slow block service is avoided.
     slow_until: Duration,
 }
 
@@ -96,9 +98,10 @@ struct ServiceLatency {
 #[derive(Debug, Clone)]
 pub struct Latencies {
     services: BTreeMap<u64, ServiceLatency>,
-    /// For each size class, the median of the services' percentiles.
+    /// For each size class, the median over all block services of their high-percentile latency, in
+    /// microseconds.
     median: [Option<u32>; SIZES],
-    /// The accumulated hedge budget, in fetches.
+    /// The accumulated budget for hedged requests. Each answered fetch adds one unit.
     budget: u32,
 }
 
@@ -148,11 +151,12 @@ impl Latencies {
     }
 
     /// Records that a fetch was late and that the read completed without it. A late fetch that still finished
-    /// first is no evidence against its service, because then the reader or the network was busy.
+    /// first does not count against its block service, because then the reader or the network was busy.
     pub fn late(&mut self, service: BlockServiceId, now: Duration) {
         let Some(service) = self.service(service) else { return };
         service.strikes += 1;
-        // Concurrent fetches are late together, and extend the penalty only once.
+        // Concurrent fetches tend to be late together, so extend the time for which the service is avoided
+        // only once for all of them.
         if service.strikes >= STRIKES && now >= service.slow_until {
             service.slow_for = (service.slow_for * 2).clamp(SLOW_MIN, SLOW_MAX);
             service.slow_until = now + service.slow_for;
@@ -181,7 +185,7 @@ impl Latencies {
         usual.max(floor(bytes)).min(cap)
     }
 
-    /// Takes the cost of a hedge from the budget. Returns false if there is not enough.
+    /// Deducts the cost of one hedged request from the budget. Returns false if the budget is too low.
     pub fn pay(&mut self) -> bool {
         let paid = self.budget >= FETCHES_PER_HEDGE;
         if paid {

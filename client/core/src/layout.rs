@@ -99,11 +99,12 @@ impl Layout {
         self.fitting.unwrap_or_default().fit()
     }
 
-    /// Returns how this layout's span of `size` bytes is stored in the layout `to` that the cluster has
-    /// chosen, keeping about the same cell size.
+    /// Returns how a span of `size` bytes is stored when the cluster has chosen the layout `to` instead of
+    /// this one. The cell size stays about the same.
     pub fn refitted(&self, size: u32, to: SpanLayout) -> Result<Storage, LayoutError> {
         let SpanLayout { storage_class, data, parity } = to;
-        // With a single stripe, the cell size does not reveal the original target size.
+        // A span with a single stripe may have cells far smaller than the policy's target cell size, so
+        // assume at least the default size.
         let least = if self.stripes == 1 { policy::DEFAULT_CELL_BYTES } else { 0 };
         let layout = Layout::choose(size, data, parity, self.cell_size.next_power_of_two().max(least))?;
         let storage_class =
@@ -187,7 +188,7 @@ pub struct Rules {
     cell_target: u32,
     fitting: Option<Fitting>,
     cloud_is_disks: bool,
-    /// Whether spans that were written to disks may later be in a cloud bucket.
+    /// Whether the tiering policy may later put spans that were written to disks into a cloud bucket.
     pub(crate) leaves_disks: bool,
 }
 
@@ -261,7 +262,8 @@ impl Rules {
         let none =
             || LayoutError::Policies(format!("no storage class for blocks of {}", layout.block_size()));
         let storage_class = class.ok_or_else(none)?;
-        // Cloud storage provides its own redundancy.
+        // Store a span in a bucket as a single block without parity, because cloud storage provides its own
+        // redundancy.
         let is_object = storage_class == CLASS_CLOUD && !self.cloud_is_disks;
         let layout = if is_object { Layout::choose(size, 1, 0, self.cell_target)? } else { layout };
         let fitting = self.fitting.filter(|_| storage_class != CLASS_CLOUD);

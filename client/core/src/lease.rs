@@ -23,8 +23,9 @@ impl Tenure {
         Tenure { lifetime, sent, ends_at }
     }
 
-    /// Records a renewal that was sent at `sent` and whose reply reported `ends_at`. This restores trust even
-    /// if it had run out, because an expired lease is never renewed.
+    /// Records a renewal that was sent at `sent` and whose reply reported `ends_at`. The lease can be relied
+    /// on again even if it had locally timed out, because the server never renews a lease that has really
+    /// expired.
     pub fn renewed(&mut self, sent: Duration, ends_at: Time) {
         (self.sent, self.ends_at) = (self.sent.max(sent), self.ends_at.max(ends_at));
     }

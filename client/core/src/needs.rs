@@ -2,7 +2,8 @@
 //!
 //! [`Need`] lists the reasons why a version can be needed, [`Destroyer`] lists the operations that can remove
 //! or alter a version, and [`Destroyer::owes`] defines how each operation must treat each need. The caller
-//! gathers the facts about a dead entry in a [`Version`], and [`Version::spared_from`] decides.
+//! gathers the facts about a deleted (dead) directory entry in a [`Version`], and [`Version::spared_from`]
+//! decides whether the entry must be kept.
 //!
 //! Shards recheck the facts that they can see themselves, because facts can change between the query and the
 //! command.
@@ -18,27 +19,27 @@ use eggs_proto::{Date, InodeId, Time};
 
 use crate::retention::{Rule, Verdict};
 
-/// A reason why a version can be needed.
+/// A reason why a version of a file must be kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Need {
     /// A current name points to the version.
     Name,
-    /// The version is within the retention of the directory in which it was deleted or replaced.
+    /// The retention period of the directory in which the version was deleted or replaced has not ended yet.
     Retention,
-    /// A name that the version had before it was moved is within the retention of that name's directory. An
-    /// admin of that directory can override this. For a version that `publish` replaced, the purged path must
-    /// also contain that directory, because no user moved the version.
+    /// The version was moved, and the directory that it was moved from still retains the old entry. An admin
+    /// of that directory can override this. If the version was moved because `publish` replaced it, rather
+    /// than by a user, the override also requires that the purged path contains that directory.
     OldName,
     /// Another hard link, current or deleted, has the version in its history.
     HardLink,
-    /// Another file has pieces that refer to the version's contents.
+    /// Another file shares ranges (pieces) of the version's contents.
     Borrower,
     /// Like [`Need::Snapshot`], but servers also protect the version from every login (BK-7). The version
     /// keeps its redundancy, regardless of the current policies.
     LockedSnapshot,
     /// A snapshot contains the version under any of its names, or the path to a snapshot leads through it.
     Snapshot,
-    /// A program is writing, reading or following the version.
+    /// A program is writing or reading the version, or following it as it grows.
     InUse,
     /// The version's entry has an object lock or a legal hold, which shards enforce themselves (SH-31). The
     /// version also keeps its redundancy.
@@ -46,8 +47,9 @@ pub enum Need {
 }
 
 impl Need {
-    /// All needs, in the order of reporting: if a version has several, the first is reported. The object lock
-    /// comes last, so a purge that breaks locks may remove any version for which it is reported.
+    /// All reasons for keeping a version, in order of priority: if several apply, the first is reported. The
+    /// object lock comes last, so it is reported only if nothing else keeps the version, and a purge that
+    /// breaks locks may then remove that version.
     pub const ALL: [Need; 9] = [
         Need::Name,
         Need::Retention,
@@ -60,7 +62,8 @@ impl Need {
         Need::ObjectLock,
     ];
 
-    /// Returns the name of this need in messages between programs and in JSON.
+    /// Returns the identifier of this reason for keeping a version, as used in messages between programs and
+    /// in JSON.
     pub fn name(self) -> &'static str {
         match self {
             Need::Name => "name",
@@ -102,14 +105,17 @@ pub enum Destroyer {
     Tiering,
 }
 
-/// How a `Destroyer` must treat a version that has a given need.
+/// How an operation that removes or re-encodes versions (a `Destroyer`) must treat a version that is needed
+/// for a given reason.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Duty {
     /// Leave the version and its entry untouched.
     Spare,
-    /// Proceed, but keep the contents readable for whatever needs them.
+    /// The operation may proceed, but must keep the version's contents readable for whatever still needs
+    /// them.
     KeepContents,
-    /// The version may be stored differently, but with at least the redundancy that the need requires.
+    /// The version may be stored differently, but must keep at least the redundancy that is required for the
+    /// reason why it is needed.
     KeepRedundancy,
     Nothing,
 }
@@ -128,8 +134,9 @@ impl Destroyer {
             Destroyer::Purge | Destroyer::Collection | Destroyer::HistoryLimit => match need {
                 // Ending retention early is the purpose of a purge and of a history limit.
                 Need::Retention if self != Destroyer::Collection => Duty::Nothing,
-                // A dead entry never owns an inode that still has a name (SH-16), and a lender is kept as a
-                // nameless file (LN-1).
+                // Removing the entry is safe in both cases. A deleted entry never owns an inode that still
+                // has a current name (SH-16), and a file whose data other files share is kept as a nameless
+                // file (LN-1).
                 Need::Name | Need::Borrower => Duty::KeepContents,
                 Need::Retention
                 | Need::OldName
@@ -141,9 +148,11 @@ impl Destroyer {
             },
             Destroyer::Restripe | Destroyer::Tiering => match need {
                 Need::InUse => Duty::KeepContents,
-                // Users archive files by moving them, and history alone must not keep the disks full.
+                // A former name does not keep a version on disks. Users archive files by moving them, and the
+                // history of such moves alone must not keep the disks full.
                 Need::OldName if self == Destroyer::Tiering => Duty::KeepContents,
-                // A cloud bucket does not lose data, and no login can remove the bucket while a lock exists.
+                // A locked version may be tiered to a cloud bucket, because a bucket does not lose data, and
+                // no login can remove the bucket while a lock exists.
                 Need::LockedSnapshot | Need::ObjectLock if self == Destroyer::Tiering => Duty::KeepContents,
                 Need::Name
                 | Need::LockedSnapshot
@@ -158,8 +167,8 @@ impl Destroyer {
     }
 }
 
-/// The reason why a version is spared. A time in a variant is the earliest time at which the reason can
-/// expire.
+/// The reason why a version must not be removed. A time in a variant is the earliest time at which that
+/// reason can expire.
 #[derive(Debug, Clone, PartialEq)]
 pub enum SpareReason {
     Retention(Time),
@@ -184,20 +193,20 @@ impl SpareReason {
     }
 }
 
-/// A dead entry, with the reasons that keep it in its directory.
+/// A deleted directory entry, with the reasons why it is still retained in its directory.
 #[derive(Debug, Clone, PartialEq)]
 pub struct DeadName {
     pub directory: InodeId,
     pub entry: DeadEntry,
     pub owned: bool,
-    /// The time until which policies keep the entry, or `None` if they no longer do.
+    /// The time until which retention policies keep the deleted entry, or `None` if they no longer do.
     pub kept_until: Option<Time>,
-    /// A snapshot that contains the entry, or whose path leads through it.
+    /// A snapshot that contains the entry, or whose root directory is reached through the entry.
     pub pin: Option<Pin>,
     /// Whether the user who purges is also allowed to remove the history of the entry's directory.
     pub is_covered: bool,
-    /// Whether the entry's directory is outside the purged path. Only needed for the
-    /// [`Version::published_name`] and for versions of keys.
+    /// Whether the entry's directory is outside the purged path. Only needed for the entry that
+    /// [`Version::published_name`] returns, and for entries that are versions of an S3 key.
     pub is_outside: bool,
     /// The entry's creation time, if the policy `versioning` keeps the entry.
     pub version_since: Option<Time>,
@@ -208,8 +217,8 @@ pub struct DeadName {
 }
 
 impl DeadName {
-    /// Evaluates `rule` for a dead entry. `way` is the snapshot whose path leads through the entry (GC-9).
-    /// `newer` has the same meaning as in [`Rule::judge`].
+    /// Evaluates the retention `rule` for a deleted entry. `way` is a snapshot whose root directory is
+    /// reached through the entry (GC-9). `newer` has the same meaning as in [`Rule::judge`].
     pub fn new(
         directory: InodeId,
         entry: &Entry,
@@ -233,7 +242,7 @@ impl DeadName {
         }
     }
 
-    /// Describes a dead entry that no policy keeps.
+    /// Describes a deleted entry that no retention policy keeps.
     pub fn expired(directory: InodeId, entry: &Entry, pin: Option<&Pin>) -> DeadName {
         let Entry { died_at, target, owned, .. } = *entry;
         DeadName {
@@ -255,13 +264,14 @@ impl DeadName {
     }
 }
 
-/// Returns whether `name` is the name under which `publish` removes the inode that it has replaced.
+/// Returns whether `name` is the special name that `publish` gives to the inode that it has replaced, before
+/// removing that inode.
 pub fn is_replaced_name(name: &[u8]) -> bool {
     name.ends_with(REPLACED)
 }
 
-/// Returns whether `entry` is one of the two names that `publish` gives to the inode that it replaces: the
-/// staging name, or the name that follows it.
+/// Returns whether `entry` is one of the two temporary names that the inode replaced by a `publish` passes
+/// through: the staging name, or the name under which the inode is then removed.
 pub fn is_replaced(entry: &Entry) -> bool {
     is_replaced_name(&entry.name) || entry.went_to.as_ref().is_some_and(|next| is_replaced_name(&next.name))
 }
@@ -274,26 +284,31 @@ pub fn older_name(entry: &Entry) -> Option<DeadEntry> {
     Some(DeadEntry { directory: older.directory, name: older.name.clone(), died_at, target: entry.target })
 }
 
-/// The facts that decide whether a dead entry may be removed.
+/// The facts that decide whether a deleted directory entry may be removed permanently.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Version {
     pub name: DeadName,
-    /// The inode's former names, newest first. Only the last name owns the inode, but the former names form a
-    /// chain that leads back from it, so each is needed as long as an older one is.
+    /// The inode's former directory entries, newest first. Only the last entry owns the inode, but the former
+    /// entries are found by following a chain back from it. Each entry must therefore be kept as long as an
+    /// older one is needed.
     pub older: Vec<DeadName>,
-    /// The file that the entry owns.
+    /// The attributes of the file whose inode the deleted entry owns.
     pub file: Option<Attributes>,
     /// For an old version of a file with hard links, the number of links (current or deleted) that a purge
-    /// does not cover. For the collector, their retention is part of the anchor's rule.
+    /// does not cover. Garbage collection does not need this count, because the links' retention is part of
+    /// the rule for the file's hidden directory (anchor).
     pub other_links: u32,
 }
 
 impl Version {
-    /// Returns why `destroyer` must keep the entry, or `None` if it may be removed.
+    /// Returns why the operation `destroyer` must keep the deleted entry, or `None` if the entry may be
+    /// removed.
     ///
-    /// If a purge must keep a directory because of [`Need::OldName`], it must also keep everything below it.
+    /// If a purge must keep a directory because of [`Need::OldName`], it must also keep everything below that
+    /// directory.
     pub fn spared_from(&self, destroyer: Destroyer, now: Time, lock_date: Date) -> Option<SpareReason> {
-        // Report this reason before a snapshot, which may keep only part of a tree.
+        // Check first whether the directory in which `publish` replaced this inode still retains it. That
+        // reason is reported in preference to a snapshot, which may keep only part of a tree.
         if destroyer == Destroyer::Purge
             && let Some(reason) = self.kept_where_published()
         {
@@ -316,14 +331,15 @@ impl Version {
         })
     }
 
-    /// If `publish` replaced this inode in another directory, returns the index in `older` of the name that
-    /// it had there.
+    /// If a `publish` in another directory replaced this inode, returns the index in `older` of the entry
+    /// that the inode had in that directory.
     pub fn published_name(&self) -> Option<usize> {
         let index = self.older.iter().position(|older| !older.is_replaced)?;
         (self.name.is_replaced && self.older[index].directory != self.name.directory).then_some(index)
     }
 
-    /// Returns a name under which this inode is a version of a key outside the purged path.
+    /// Returns a current or former entry of this inode that is outside the purged path and is retained as a
+    /// version of an S3 key.
     pub fn key_outside(&self) -> Option<&DeadName> {
         [&self.name]
             .into_iter()
@@ -344,8 +360,8 @@ impl Version {
 
     fn old_name(&self, destroyer: Destroyer, now: Time) -> Option<SpareReason> {
         let counts = |older: &&DeadName| {
-            // The collector removes names in the order in which the inode had them, whether or not they are
-            // retained (GC-2).
+            // For garbage collection, every remaining former entry counts, whether or not it is still
+            // retained, because entries are collected in the order in which the inode had them (GC-2).
             destroyer != Destroyer::Purge || self.is_kept_elsewhere(older)
         };
         let older = self.older.iter().filter(counts).max_by_key(|older| older.kept_until);
@@ -354,7 +370,8 @@ impl Version {
     }
 
     fn is_kept_elsewhere(&self, older: &DeadName) -> bool {
-        // A directory's history moves with it. An entry in an anchor was never a name.
+        // Only a file's former entries count. A moved directory takes its history with it, and an entry in
+        // the hidden directory of a hard-linked file (anchor) was never a user-visible name.
         let is_of_file = !InodeId(older.entry.target).is_directory() && !older.directory.is_anchor();
         is_of_file
             && older.kept_until.is_some()
@@ -364,12 +381,13 @@ impl Version {
 
     fn in_use_until(&self, destroyer: Destroyer) -> Option<Time> {
         let file = self.file.as_ref().filter(|_| self.name.owned)?;
-        // A link has the attributes of the current version, which is kept as long as it has another name.
+        // A deleted hard link reports the attributes of the file's current version. If that version still has
+        // another name, it is kept anyway, so its use does not protect this link.
         if InodeId(self.name.entry.target).is_link() && file.linked.is_some_and(|linked| linked.names > 0) {
             return None;
         }
-        // A purge ignores `held_until`: a hold without a holder is never released, and full disks cannot wait
-        // an hour for it to expire.
+        // A purge ignores readers' keep-alives (`held_until`). A keep-alive does not record its owner and is
+        // never released early, and full disks cannot wait an hour for it to expire.
         let held_until = if destroyer == Destroyer::Purge { 0 } else { file.held_until };
         Some(Time(file.in_use_until.max(held_until)))
     }

@@ -36,7 +36,8 @@ impl Question {
         use shard_request::Op;
         let (inode, name) = match op {
             Op::Walk(walk) if walk.second.is_none() => {
-                // The caller continues with the remaining components, as it does at a shard boundary.
+                // Look up only the first path component. The caller continues with the remaining components,
+                // as it does when a path crosses to another shard.
                 walk.components.truncate(1);
                 walk.knows_links |= !walk.want_spans;
                 (walk.want_attributes, walk.want_spans) = (true, true);
@@ -61,8 +62,8 @@ impl Question {
 struct CachedReply {
     /// The reply as an encoded [`pb::ShardReply`], so that it does not keep a network buffer alive.
     answer: Option<Vec<u8>>,
-    /// Number of the earliest read whose reply is accepted. The reply to an earlier read may predate a
-    /// change.
+    /// Sequence number of the earliest read whose reply may be cached in this entry. The reply to an earlier
+    /// read may predate a change.
     since: u64,
 }
 
@@ -72,8 +73,9 @@ pub struct Answers {
     generations: [BTreeMap<Question, CachedReply>; 2],
     bytes: usize,
     reads: u64,
-    /// Inodes whose attributes or anchored contents have changed, each with the number of the last read
-    /// before the change. Older replies that mention these inodes are stale.
+    /// Inodes whose attributes have changed, or that are the hidden directory (anchor) of a hard-linked file
+    /// whose contents have changed. Each maps to the sequence number of the last read before the change.
+    /// Older replies that mention these inodes are stale.
     changed: BTreeMap<u64, u64>,
 }
 
@@ -108,7 +110,8 @@ impl Answers {
     pub fn last(&self, question: &Question) -> Option<shard_reply::Result> {
         let entry = self.generations.iter().find_map(|entries| entries.get(question))?;
         let answer = entry.answer.as_ref()?;
-        // Inode ids are encoded as `fixed64` in every kind of reply. A false match only loses a cached reply.
+        // Search the encoded reply for the ids of changed inodes, which are encoded as `fixed64` in every
+        // kind of reply. A false match only discards a cached reply.
         let mut mentioned = answer.windows(8).filter_map(|id| Some(u64::from_le_bytes(id.try_into().ok()?)));
         if mentioned.any(|inode| self.changed.get(&inode).is_some_and(|&before| entry.since <= before)) {
             return None;

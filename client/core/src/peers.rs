@@ -12,27 +12,28 @@ use eggs_proto::{BlockId, pb};
 
 use crate::span::{Body, StoredSpan};
 
-/// Target size of a piece. A piece has as many whole cells as fit into this size, and at least one.
+/// Target size of a piece, which is the part of a span that one peer caches as a unit. A piece has as many
+/// whole cells as fit into this size, and at least one.
 const PIECE_BYTES: u32 = 4 << 20;
-/// A home is late once it has sent nothing for `LATE_MIN` and has taken [`LATE_TIMES`] times as long as
-/// expected.
+/// The peer that caches a piece (its home) counts as late once it has sent nothing for `LATE_MIN` and has
+/// taken [`LATE_TIMES`] times as long as expected.
 const LATE_MIN: Duration = Duration::from_millis(500);
 const LATE_TIMES: u32 = 3;
-/// How long a home is avoided after it was late or failed.
+/// How long a peer's cache is avoided after that peer was late or failed.
 const AVOIDED_FOR: Duration = Duration::from_secs(10);
-/// Minimum expected wait for the peers before the origin is read in parallel with them. Cloud providers
-/// charge for reads from the origin.
+/// Minimum expected wait for the peers' caches before the cluster's own storage (the origin) is read in
+/// parallel with them. The threshold exists because cloud providers charge for reads from the origin.
 const HYBRID_AFTER: Duration = Duration::from_millis(200);
-/// Minimum number of consecutive cache hits at the peers before the origin is read in parallel with them.
-/// With fewer hits, the peers are waiting for the origin themselves.
+/// Minimum number of consecutive hits in the peers' caches before the cluster's own storage (the origin) is
+/// read in parallel with them. With fewer hits, the peers are waiting for the origin themselves.
 const HYBRID_HITS: u32 = 4;
-/// Approximate busy time over which a rate is measured. The initial guess is weighted as [`GUESS_SECONDS`] of
-/// measurement.
+/// Approximate busy time over which a source's throughput is measured. The initial estimate has the weight of
+/// [`GUESS_SECONDS`] of measurement.
 const MEASURED_SECONDS: f64 = 4.0;
 const GUESS_SECONDS: f64 = 0.05;
 
-/// Returns the piece of `span` that contains the byte at `offset`, or `None` if the span has no blocks or
-/// ends before `offset`.
+/// Returns the range of the peer cache unit (piece) of `span` that contains the byte at `offset`, or `None`
+/// if the span has no blocks or ends before `offset`.
 pub fn piece_at(span: &StoredSpan, offset: u32) -> Option<Range<u32>> {
     let Body::Blocks { layout, .. } = &span.body else { return None };
     let cell = layout.cell_size() as u32;
@@ -41,33 +42,35 @@ pub fn piece_at(span: &StoredSpan, offset: u32) -> Option<Range<u32>> {
     (offset < span.size).then(|| start..span.size.min(start + size))
 }
 
-/// Splits `range` at piece boundaries. Returns each part together with the offset of its piece.
+/// Splits `range` at the boundaries of the units that peers cache (pieces). Returns each part together with
+/// the offset of its piece.
 pub fn parts(span: &StoredSpan, range: Range<u32>) -> Vec<(u32, Range<u32>)> {
     let pieces = std::iter::successors(piece_at(span, range.start), |piece| piece_at(span, piece.end));
     let touched = pieces.take_while(|piece| piece.start < range.end);
     touched.map(|piece| (piece.start, piece.start.max(range.start)..piece.end.min(range.end))).collect()
 }
 
-/// Returns the index of a piece's home in `caches`, using rendezvous hashing. Caches get pieces according to
-/// their sizes, and when a cache joins or leaves, only its own pieces move.
+/// Returns the index in `caches` of the peer that is responsible for caching a piece of a span (the piece's
+/// home), using rendezvous hashing. Caches get pieces in proportion to their sizes, and when a cache joins or
+/// leaves, only its own pieces move.
 pub fn home(caches: &[pb::PeerCache], block: BlockId, piece: u32) -> Option<usize> {
     let score = |cache: &pb::PeerCache| {
         let mut hasher = blake3::Hasher::new();
         hasher.update(&block.0.to_le_bytes()).update(&piece.to_le_bytes()).update(cache.address.as_bytes());
         let [a, b, c, d, ..] = *hasher.finalize().as_bytes();
         let chance = (f64::from(u32::from_le_bytes([a, b, c, d])) + 0.5) / 2f64.powi(32);
-        // Round the capacity to a power of two, because a disk's free space changes constantly and pieces
-        // must not move with it.
+        // Round the cache's capacity down to a power of two, because a disk's free space changes constantly,
+        // and the assignment of pieces to caches must not change with it.
         f64::from(1 << (cache.capacity_bytes >> 20).max(1).ilog2().min(30)) / -chance.ln()
     };
     caches.iter().map(score).enumerate().max_by(|a, b| a.1.total_cmp(&b.1)).map(|(index, _)| index)
 }
 
-/// Where a piece is read from.
+/// Where a piece of a span is read from: the caches of other hosts, or the cluster's own storage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Source {
     Peers,
-    /// The origin, by storage class, because the classes differ in speed.
+    /// The cluster's own storage (the origin), with its storage class, because the classes differ in speed.
     Origin(u8),
 }
 
@@ -80,7 +83,8 @@ struct SourceThroughput {
     seconds: f64,
 }
 
-/// A client's statistics about its peers and the origins.
+/// A client's throughput and availability statistics for the caches of its peers and for the cluster's own
+/// storage (the origins).
 #[derive(Debug, Clone, Default)]
 pub struct Sources {
     throughputs: BTreeMap<Source, SourceThroughput>,
@@ -113,8 +117,8 @@ impl Sources {
         throughput.bytes += if has_come { bytes as f64 } else { 0.0 };
     }
 
-    /// Records a reply from a home. A cache miss resets the measured rate, because a home that had to fetch
-    /// the piece does not show how fast the peers are.
+    /// Records a reply from a peer's cache. A cache miss resets the measured throughput of the peers, because
+    /// a peer that first had to fetch the data does not show how fast the caches are.
     pub fn answered(&mut self, was_hit: bool, now: Duration) {
         self.hits = if was_hit { self.hits.saturating_add(1) } else { 0 };
         if !was_hit {
@@ -123,14 +127,14 @@ impl Sources {
         }
     }
 
-    /// Records that the home at `address` has sent part of a piece.
+    /// Records that the peer at `address` has sent part of the requested data.
     pub fn heard(&mut self, address: &str, now: Duration) {
         self.sending.retain(|_, until| *until > now);
         self.sending.insert(address.to_owned(), now + LATE_MIN);
     }
 
-    /// Returns how much longer a home that has recently sent data counts as slow rather than late. Hybrid
-    /// reads compensate for a slow home.
+    /// Returns how much longer a peer that has recently sent data counts as merely slow rather than late. A
+    /// slow peer is compensated for by reading from the cluster's own storage in parallel.
     pub fn sends_for(&self, address: &str, now: Duration) -> Option<Duration> {
         self.sending.get(address).filter(|until| **until > now).map(|until| *until - now)
     }
@@ -153,15 +157,16 @@ impl Sources {
         Duration::try_from_secs_f64((throughput.in_flight + bytes) as f64 / rate).unwrap_or(Duration::MAX)
     }
 
-    /// Returns whether the origin should deliver these bytes while the peers deliver others.
+    /// Returns whether these bytes should be read from the cluster's own storage (the origin), in parallel
+    /// with the reads from the peers' caches.
     pub fn is_origin_sooner(&self, class: u8, bytes: u64, guess: u64) -> bool {
         let at_peers = self.wait(Source::Peers, bytes, guess);
         self.hits >= HYBRID_HITS
             && at_peers > HYBRID_AFTER.max(self.wait(Source::Origin(class), bytes, guess))
     }
 
-    /// Returns the time after which a request sent to a home now is late, unless the home reports that it is
-    /// fetching the piece.
+    /// Returns how long a request that is sent to a peer's cache now may take before it counts as late,
+    /// unless the peer reports that it is still fetching the data.
     pub fn late_after(&self, bytes: u64, guess: u64) -> Duration {
         self.wait(Source::Peers, bytes, guess).saturating_mul(LATE_TIMES).max(LATE_MIN)
     }

@@ -1,4 +1,6 @@
-//! Reading, planning and publishing files that borrow bytes from other files (docs/internals/adr/0045).
+//! Reading, planning and publishing files that share (borrow) byte ranges of other files
+//! (docs/internals/adr/0045). Such a file is a list of ranges (*pieces*), and a file whose data it shares is
+//! a *lender*.
 //!
 //! A [`Catalog`] caches metadata from the shards for a set of files. Every function that uses it either
 //! returns a result or reports what it [`Need`]s. The caller fetches that metadata, adds it to the catalog
@@ -29,8 +31,8 @@ pub use lending::{LenderGone, Lending, LendingStep};
 pub use plan::{INLINE_CHANGE_BYTES_MAX, Limits, Plan, Recipe};
 pub use sums::CutCell;
 
-/// Maximum length of a chain of lenders that a reader follows, so that a cycle terminates. Writers stay far
-/// below this limit.
+/// Maximum length of the chain of source files (lenders) that a reader follows to find shared data, so that a
+/// cycle terminates. Writers stay far below this limit.
 const HOPS_MAX: u32 = 128;
 
 /// Why the metadata of a file cannot be used.
@@ -51,7 +53,7 @@ pub enum PieceError {
     Restriped(InodeId),
 }
 
-/// Where the bytes of a piece are stored.
+/// Where the bytes of one range (piece) of a file are stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Source {
     Zeros,
@@ -61,8 +63,8 @@ pub enum Source {
     Lender(InodeId),
 }
 
-/// A range of a file. Each position includes the CRC of all bytes before it, so pieces can be split and
-/// joined without reading data (CL-31).
+/// One range of a file that may share data with other files. Each position includes the CRC of all bytes
+/// before it, so that ranges (pieces) can be split and joined without reading data (CL-31).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Piece {
     /// Length and CRC of the file's bytes before this piece.
@@ -72,8 +74,8 @@ pub struct Piece {
     pub source: Source,
     /// Length and CRC of the source's bytes before the range that this piece refers to.
     pub before: Crc,
-    /// Maximum number of further lenders that a read passes through. 0 means that the source stores the bytes
-    /// itself.
+    /// Maximum number of further source files (lenders) that a read of this range passes through. 0 means
+    /// that the immediate source stores the bytes itself.
     pub depth: u32,
 }
 
@@ -141,7 +143,8 @@ fn total(pieces: &[Piece]) -> Crc {
     pieces.last().map_or_else(Crc::default, |last| last.start.then(last.sum))
 }
 
-/// Returns the length of the longest chain of lenders that a read of `pieces` may pass through.
+/// Returns the length of the longest chain of source files (lenders) that a read of `pieces` may pass
+/// through.
 fn depth(pieces: &[Piece]) -> u32 {
     pieces.iter().filter(|piece| piece.lender().is_some()).map(|piece| piece.depth + 1).max().unwrap_or(0)
 }
@@ -157,7 +160,8 @@ fn between(pieces: &[Piece], from: Crc, to: Crc) -> impl Iterator<Item = Piece> 
     touched(pieces, &(from.length..to.length)).iter().map(move |piece| piece.cut(from, to))
 }
 
-/// Appends `piece`, ignoring its previous start. It is merged with the last piece if it continues that piece.
+/// Appends `piece` to the list, ignoring its previous offset in the file. It is merged with the last piece if
+/// the two are adjacent in the same source.
 fn push(pieces: &mut Vec<Piece>, piece: Piece) {
     match pieces.last_mut() {
         Some(last)
@@ -170,7 +174,8 @@ fn push(pieces: &mut Vec<Piece>, piece: Piece) {
     }
 }
 
-/// Returns the number of bytes borrowed from each lender, in ascending order.
+/// Returns the number of bytes that `pieces` share from each source file (lender), in ascending order of that
+/// number.
 fn lent_bytes<'a>(pieces: impl IntoIterator<Item = &'a Piece>) -> Vec<(u64, InodeId)> {
     let mut lent = std::collections::BTreeMap::new();
     for (lender, piece) in pieces.into_iter().filter_map(|piece| Some((piece.lender()?, piece))) {

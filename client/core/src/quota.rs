@@ -1,18 +1,18 @@
-//! Decides whether a change fits within the quotas above it, usually without a request.
+//! Decides whether a change fits within the quotas of its ancestor directories, usually without a request.
 //!
-//! For each directory with a quota, a client keeps an estimate: the last exact usage plus everything that it
-//! has added since. The client never subtracts from the estimate. It adopts the stored totals when they are
-//! higher, which is how it learns about other clients. The estimate alone can admit a change, but only an
-//! exact count that started after the change was requested can reject it, so freed space can be used
-//! immediately (CL-40).
+//! For each directory with a quota, a client keeps an estimate: the last exact usage plus everything that the
+//! client has added since. The client never subtracts from the estimate. It adopts the stored usage totals
+//! when they are higher, which is how it learns about other clients. The estimate alone can admit a change,
+//! but only an exact count that started after the change was requested can reject the change, so freed space
+//! can be used immediately (CL-40).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use eggs_proto::{InodeId, pb};
 
-/// Age after which limits and stored totals are read again. The janitor updates the totals at about the same
-/// interval.
+/// Age after which quota limits and stored usage totals are read again. The janitor updates the totals at
+/// about the same interval.
 pub const FRESH: Duration = Duration::from_secs(2);
 /// Maximum number of directories in each map of `Budgets`. An entry takes about 150 bytes.
 const DIRECTORIES_MAX: usize = 4096;
@@ -65,22 +65,24 @@ impl Limit {
     }
 }
 
-/// The result of [`Budgets::take`].
+/// The result of checking a change against its quotas with [`Budgets::take`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Admission {
-    /// The amount was admitted, and is pending until [`Budgets::release`].
+    /// The change fits within the quotas. Its amount stays reserved until [`Budgets::release`].
     Taken,
     /// Read the directory's stored totals, call [`Budgets::refreshed`], and retry. Only one caller gets this
     /// result.
     Refresh(InodeId),
     /// Read the directory's exact usage between [`Budgets::begin_count`] and [`Budgets::counted`], and retry.
     Count(InodeId),
-    /// The change exceeds a limit. `is_sure` is false if it would fit without the amount that this client
-    /// added during the count, which may have been counted twice.
+    /// The change exceeds a quota limit. `is_sure` is false if the change would fit without the usage that
+    /// this client added while the exact usage was being counted, since that usage may have been counted
+    /// twice.
     Over { directory: InodeId, limit: Limit, used: Amount, is_sure: bool },
 }
 
-/// The tightest limits above a directory, each as the limit and its remaining amount.
+/// The tightest quota limits that apply to a directory, each as the limit and the amount that is still
+/// available.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Headroom {
     pub bytes: Option<(u64, u64)>,
@@ -92,12 +94,13 @@ struct QuotaAccount {
     quota: pb::Quota,
     /// Estimated usage, excluding `pending`.
     used: Amount,
-    /// The amount that has been admitted but not stored yet.
+    /// The quota usage of changes that have been admitted but not stored yet.
     pending: Amount,
-    /// The amount released since the latest count began. `doubtful` is its value when that count ended.
+    /// The total of the quota reservations released since the latest exact usage count began. `doubtful` is
+    /// this total at the time that count ended.
     released: Amount,
     doubtful: Amount,
-    /// Start time of the last completed count.
+    /// Start time of the last completed count of the exact usage.
     counted_at: Option<Duration>,
     refreshed_at: Duration,
 }
@@ -106,8 +109,8 @@ struct QuotaAccount {
 #[derive(Debug, Default)]
 pub struct Budgets {
     accounts: BTreeMap<InodeId, QuotaAccount>,
-    /// For directories that were not reached by a path walk, the quotas at and above them, and the time at
-    /// which those were learned.
+    /// For each directory that was not reached by a path walk: which of it and its ancestors have quotas, and
+    /// when that was learned.
     above: BTreeMap<InodeId, (Vec<InodeId>, Duration)>,
 }
 
@@ -125,7 +128,7 @@ impl Budgets {
         self.take_without(quotas, more, Amount::default(), asked)
     }
 
-    /// Like [`Budgets::take`], but treats `leaving` as not in use.
+    /// Like [`Budgets::take`], but does not count the amount `leaving` as quota usage.
     pub fn take_without(
         &mut self,
         quotas: &[InodeId],
@@ -161,8 +164,8 @@ impl Budgets {
         Admission::Taken
     }
 
-    /// Releases a reservation after its change was stored or abandoned. The amount counts as used either way,
-    /// because the estimate is allowed to be too high.
+    /// Releases a quota reservation after its change was stored or abandoned. The amount counts as used
+    /// either way, because the usage estimate is allowed to be too high.
     pub fn release(&mut self, quotas: &[InodeId], amount: Amount) {
         for &directory in quotas {
             let account = self.account(directory);
@@ -176,16 +179,16 @@ impl Budgets {
         (account.quota, account.used) = (quota, account.used.with(stored, u64::max));
     }
 
-    /// Starts an exact count. Returns false if there already is a count that began at or after `since`. The
-    /// caller must run only one count at a time.
+    /// Starts counting a directory's exact quota usage. Returns false if there already is a count that began
+    /// at or after `since`. The caller must run only one count at a time.
     pub fn begin_count(&mut self, directory: InodeId, since: Duration) -> bool {
         let account = self.account(directory);
         account.released = Amount::default();
         account.counted_at.is_none_or(|counted_at| counted_at < since)
     }
 
-    /// Records the result of a count. `found` is `None` if the cluster did not reply, in which case the
-    /// estimate is used.
+    /// Records the result of counting a directory's exact quota usage. `found` is `None` if the cluster did
+    /// not reply, in which case the estimated usage is used.
     pub fn counted(&mut self, directory: InodeId, began: Duration, found: Option<(pb::Quota, Amount)>) {
         let account = self.account(directory);
         (account.counted_at, account.refreshed_at, account.doubtful) =

@@ -429,8 +429,8 @@ impl ReadSpan {
             let blocks: Vec<usize> = columns.filter(|&n| !sure(n)).collect();
             return if blocks.is_empty() { StripePlan::Wait } else { StripePlan::Ask(blocks) };
         }
-        // A cell must be reconstructed. Any `data` cells will do, so use the available ones and the best of
-        // the rest.
+        // A cell must be reconstructed. That works from any `data` cells of the stripe, so use those that
+        // have arrived or are in flight, plus the best-ranked of the rest.
         let coming = (0..layout.blocks()).filter(|&n| sure(n)).count();
         let mut others: Vec<usize> = (0..layout.blocks()).filter(|&n| askable(n)).collect();
         let turn = |n: usize| if layout.is_mirrored() { (n + self.turn) % layout.blocks() } else { n };
@@ -445,8 +445,8 @@ impl ReadSpan {
             return StripePlan::Lost;
         }
         others.truncate(needed);
-        // If slow services cannot be avoided, fetch the wanted cells directly, because that takes fewer
-        // cells.
+        // If reconstruction would also need slow block services, fetch the wanted cells directly, because
+        // that needs fewer cells.
         let worth = |n: usize| askable(n) && self.ranks[n] <= Rank::Slow;
         if !layout.is_mirrored()
             && others.iter().any(|&n| self.ranks[n] > Rank::Good)

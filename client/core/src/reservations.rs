@@ -1,9 +1,9 @@
-//! Decides when a writer of many small files reserves block places in advance, and which reservation it uses
-//! (CL-21, ADR 0064).
+//! Decides when a writer of many small files reserves disk locations (places) for blocks in advance, and
+//! which reservation it uses (CL-21, ADR 0064).
 //!
-//! No places are reserved for the first few files. After that, batches grow with the number of files written,
-//! so that little is left over at the end. The caller must abandon every reservation that is returned as
-//! unused. All times are from a monotonic clock.
+//! Nothing is reserved for the first few files. After that, batches grow with the number of files written, so
+//! that few reservations are left over at the end. The caller must abandon every reservation that is returned
+//! as unused. All times are from a monotonic clock.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -14,17 +14,19 @@ use eggs_proto::{BlockServiceId, InodeId, ServiceError, ShardError, ShardId, pb}
 use crate::layout::Storage;
 use crate::write::WriteBlock;
 
-/// Idle time after which reservations are returned and the file count restarts.
+/// Idle time after which unused block reservations are given up and the count of written files restarts.
 pub const IDLE: Duration = Duration::from_secs(2);
-/// Number of files of one kind that are written before places are reserved.
+/// Number of files with the same shard and layout (kind) that are written before block locations are reserved
+/// in advance.
 const FILES_BEFORE: usize = 8;
-/// Maximum number of reservations per request. At most one and a half times as many are in stock.
+/// Maximum number of block reservations per request. The client has at most one and a half times as many
+/// unused reservations.
 const BATCH_MAX: usize = 32;
 const BATCH_MIN: usize = 4;
-/// Maximum number of kinds that are tracked at the same time.
+/// Maximum number of classes of files (kinds) for which block reservations are tracked at the same time.
 const KINDS_MAX: usize = 256;
 
-/// A class of files that can use the same reservations, in any directory of the shard.
+/// A class of files that can use the same block reservations, in any directory of the shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Kind {
     pub shard: ShardId,
@@ -53,7 +55,7 @@ impl Kind {
         })
     }
 
-    /// Returns whether the places for this kind may be on disks of any storage class.
+    /// Returns whether the blocks reserved for this kind of file may be on disks of any storage class.
     pub fn mixes_classes(self) -> bool {
         self.fit == pb::Fit::AnyClass
     }
@@ -68,7 +70,7 @@ impl Kind {
     }
 }
 
-/// An eden file (a file that is still being written) with reserved places for the blocks of one span.
+/// An unfinished (eden) file with reserved disk locations for the blocks of one span.
 #[derive(Debug)]
 pub struct Reservation {
     pub file: InodeId,
@@ -77,8 +79,8 @@ pub struct Reservation {
 }
 
 impl Reservation {
-    /// Returns the block writes for `span`. Consumes the reservation, because a place that may already hold a
-    /// block cannot accept another.
+    /// Returns the block writes for `span`. Consumes the reservation, because a reserved location that may
+    /// already contain a block cannot accept another.
     pub fn into_writes(self, span: &pb::NewBlocks) -> Vec<WriteBlock> {
         let size = span.stripes * span.cell_size;
         let write = |(index, (place, block)): (usize, (&pb::PlacedBlock, &pb::NewBlock))| WriteBlock {
@@ -91,17 +93,17 @@ impl Reservation {
     }
 }
 
-/// Returns whether `LinkEden` was rejected because of the reservation, in which case the file must be written
-/// to other places.
+/// Returns whether `LinkEden` was rejected because of the block reservation, in which case the file must be
+/// written to other block locations.
 pub fn is_outdated(error: &pb::Error) -> bool {
     use ShardError::{BadProof, Expired, NotWriter};
     matches!(ShardError::from_code(error.code), Some(Expired | NotWriter | BadProof))
 }
 
-/// Instructions to a writer for one file.
+/// Tells the writer of a file which block reservation to use, and how many new ones to make.
 #[derive(Debug, Default)]
 pub struct ReservationDecision {
-    /// The reservation to use. If it is `None`, the writer requests places from the shard now.
+    /// The block reservation to use. If it is `None`, the writer requests block locations from the shard now.
     pub reservation: Option<Reservation>,
     /// Number of new reservations to make. If it is not 0, the writer sends this many [`Kind::request`]
     /// operations in one write, and then calls [`Reservations::stock`] regardless of the outcome.
@@ -109,7 +111,7 @@ pub struct ReservationDecision {
     pub unused: Vec<Reservation>,
 }
 
-/// The reservations of a client.
+/// A client's reservations of block locations for small files that it is likely to write.
 #[derive(Debug)]
 pub struct Reservations {
     files_before: usize,
@@ -144,7 +146,8 @@ impl Default for Reservations {
 }
 
 impl Reservations {
-    /// Creates an empty set that starts reserving after `files_before` files of a kind.
+    /// Creates an empty set of block reservations that starts reserving once `files_before` files of the same
+    /// kind have been written.
     pub fn after(files_before: usize) -> Reservations {
         Reservations { files_before, pools: BTreeMap::new() }
     }
@@ -176,8 +179,8 @@ impl Reservations {
         };
         match pool.stock.pop_front() {
             Some(next) if fits(&next) => taken.reservation = Some(next),
-            // The shard may not know about the problem with that disk and would choose it again, so pause
-            // reserving.
+            // The reservation is unusable. The shard may not know about a problem with one of its disks and
+            // would choose that disk again, so pause reserving.
             Some(next) => taken.unused.extend(pool.reset().into_iter().chain([next])),
             None => {}
         }
@@ -208,7 +211,7 @@ impl Reservations {
         last
     }
 
-    /// Returns whether the reservation `file` is still in stock.
+    /// Returns whether the reservation with the inode `file` is still available for use.
     pub fn has(&self, kind: Kind, file: InodeId) -> bool {
         self.pools.get(&kind).is_some_and(|pool| pool.stock.iter().any(|stocked| stocked.file == file))
     }
@@ -219,7 +222,7 @@ impl Reservations {
         self.pools.get_mut(&kind).map(ReservationPool::reset).unwrap_or_default()
     }
 
-    /// Removes and returns the reservations of all kinds that have not been written for [`IDLE`].
+    /// Removes and returns the reservations for every kind of file that has not been written for [`IDLE`].
     pub fn idle(&mut self, now: Duration) -> Vec<Reservation> {
         let idle = self.pools.values_mut().filter(|pool| pool.is_idle(now));
         let unused = idle.flat_map(ReservationPool::reset).collect();

@@ -1,13 +1,13 @@
 //! Tracks the current and former locations of directories, and how long the policies at those locations keep
-//! their history.
+//! the directories' history.
 //!
 //! A directory either has its own retention policy or inherits it, separately for each setting. A directory
-//! that was moved or removed also inherits from its former locations: what it contained there is kept as if
-//! it had stayed, and the longest of several retention times applies. So `mv /data/x /tmp; rm -r /tmp/x`
-//! removes nothing early.
+//! that was moved or removed also inherits from its former locations: the entries that it contained there are
+//! kept as if it had stayed, and the longest of several retention times applies. So `mv /data/x /tmp; rm -r
+//! /tmp/x` removes nothing early.
 //!
 //! [`Places::missing`] returns the directories that must be fetched, and the caller repeats this until none
-//! is missing. [`Places::take_over`] returns the former locations that no longer keep anything.
+//! is missing. [`Places::take_over`] returns the former locations whose policies no longer retain any entry.
 
 mod noncurrent;
 mod rule;
@@ -22,8 +22,8 @@ pub use self::noncurrent::Noncurrent;
 pub use self::rule::{Rule, Verdict, pin_ends};
 use crate::snapshot_paths::Ways;
 
-/// Maximum number of ancestors, over all current and former locations, that one decision visits. A directory
-/// with more ancestors keeps everything.
+/// Maximum number of ancestors, over all current and former locations, that one retention decision visits. A
+/// directory with more ancestors retains all its history.
 const STEPS_MAX: usize = 4096;
 /// Maximum number of cached directories (JA-5).
 const KNOWN_MAX: usize = 1 << 16;
@@ -48,7 +48,7 @@ impl RetentionSetting {
         }
     }
 
-    /// Returns the setting's default value, which keeps everything.
+    /// Returns the setting's default value, which retains all history.
     fn default_value(self) -> u64 {
         match self {
             RetentionSetting::Keep | RetentionSetting::Noncurrent | RetentionSetting::Expire => ALL_TIME,
@@ -63,8 +63,8 @@ pub struct Said {
     pub value: u64,
     /// When the directory left the location that has this policy, or `Time::MAX` if it is still there.
     pub left: Time,
-    /// When the value stops applying, either because the directory left long ago or because the policy was
-    /// changed.
+    /// When the policy value stops applying, either because the directory left the policy's tree long ago or
+    /// because the policy was changed.
     pub ends: Time,
 }
 
@@ -72,10 +72,12 @@ pub struct Said {
 #[derive(Debug, Clone, Default)]
 pub struct Places {
     known: BTreeMap<InodeId, Option<DirectoryPlaces>>,
-    /// The retention that anchors use. While it is unknown, anchors keep everything.
+    /// The retention for the hidden directories of hard-linked files (anchors). While it is unknown, they
+    /// retain all history.
     pub longest: Option<Longest>,
-    /// The link locations of the anchor that is evaluated next. Without them, the anchor keeps all versions
-    /// if versioning is used anywhere in the cluster.
+    /// The directories with links to the hard-linked file that is evaluated next. If they are unknown, that
+    /// file's hidden directory (anchor) retains all versions, provided that versioning is used anywhere in
+    /// the cluster.
     pub link_places: Option<LinkPlaces>,
 }
 
@@ -140,13 +142,14 @@ impl Longest {
 /// An ancestor directory, and the time until which it was an ancestor.
 type Ancestor = (InodeId, Time);
 
-/// Returns until when a location with retention `keep` still applies to a directory that left it at `left`.
+/// Returns until when the retention time `keep` of a former parent still applies to a directory that was
+/// moved out of it at `left`.
 fn kept_after(keep: u64, left: Time) -> Time {
     Time(left.0.saturating_add(keep))
 }
 
 impl Places {
-    /// Caches the reply for the directories in `asked`.
+    /// Caches the locations and policies that were fetched for the directories in `asked`.
     pub fn learn(&mut self, asked: &[InodeId], answer: Vec<DirectoryPlaces>) {
         if self.known.len() + asked.len() > KNOWN_MAX {
             self.known.clear();
@@ -204,7 +207,8 @@ impl Places {
         if all.is_empty() { vec![everything(word)] } else { all }
     }
 
-    /// Like `said`, but for a directory that was in `from.0` until the time `from.1`.
+    /// Like `said`, returns the applicable values of one retention setting, but for a directory that was in
+    /// `from.0` until the time `from.1`.
     fn said_from(
         &self,
         from: Ancestor,
@@ -223,16 +227,16 @@ impl Places {
             ways.push((left, ends));
             let place = match self.known.get(&inode) {
                 Some(Some(place)) => place,
-                // A former location that was purged keeps nothing.
+                // If a former parent directory was purged, its retention policy no longer applies.
                 Some(None) if left != Time::MAX => continue,
-                // This location was forgotten because there were too many former locations, so keep
-                // everything that was there.
+                // This former parent was forgotten because the directory had too many, so retain all entries
+                // from that period.
                 None if inode.is_null() => {
                     all.push(Said { value: word.default_value(), left, ends });
                     continue;
                 }
-                // Keep everything: a directory's parent is lost, or it has or had too many ancestors to fetch
-                // them all.
+                // Retain all history: a directory's parent is lost, or the directory has or had too many
+                // ancestors to fetch them all.
                 _ => return vec![everything(word)],
             };
             let mut say = |value: u64, until: Time| {
@@ -260,10 +264,11 @@ impl Places {
         vec![everything(word)]
     }
 
-    /// Returns the rule for the dead entries of a directory. No directory may be [`missing`](Places::missing)
-    /// for it.
+    /// Returns the retention rule for the deleted entries of a directory. The caller must first have fetched
+    /// all directories that are [`missing`](Places::missing) for it.
     pub fn rule(&self, directory: InodeId, pins: &[Pin], grace_ns: u64) -> Rule {
-        // An anchor only has a policy of its own once its last link has been removed.
+        // The hidden directory of a hard-linked file (anchor) only has a policy of its own once the file's
+        // last link has been removed.
         let says =
             |place: &Option<DirectoryPlaces>| place.as_ref().is_some_and(|place| place.retention.is_some());
         if directory.is_anchor() && !self.known.get(&directory).is_some_and(says) {
@@ -282,10 +287,11 @@ impl Places {
                 grace_ns,
             };
         }
-        // A former location keeps entries for as long as if the directory had stayed there.
+        // The policy of a former parent retains deleted entries for as long as if the directory had not been
+        // moved.
         let keep = self.said(directory, RetentionSetting::Keep, &kept_after);
-        // A former location also keeps as many versions as if the directory had stayed. The directory's own
-        // `keep` applies to the entries that it had there, too.
+        // The policy of a former parent also retains as many versions as if the directory had not been moved.
+        // The directory's own `keep` time applies to its entries from that period, too.
         let kept_until = |said: &Said, left: Time| match said.left {
             Time::MAX => said.ends.min(kept_after(said.value, left)),
             _ => said.ends,
@@ -299,15 +305,15 @@ impl Places {
         });
         let holds = |pin: &&Pin| {
             let was_in = |place: InodeId| above.get(&place).is_some_and(|until| pin.instant < until.0);
-            // The snapshot's directory may be one of the forgotten locations.
+            // The snapshot may be of a former ancestor directory that is no longer recorded.
             !is_whole || was_in(InodeId(pin.directory)) || was_in(InodeId::NULL)
         };
         let pins = pins.iter().filter(holds).cloned().collect();
         Rule { keep, versions, noncurrent: self.noncurrent((directory, Time::MAX)), pins, grace_ns }
     }
 
-    /// Returns the current and former values of `expire`. A value from a former location stops applying at
-    /// the time of the move.
+    /// Returns the current and former values of the `expire` policy for a directory. A value inherited from a
+    /// former parent stops applying when the directory is moved.
     pub fn expire_values(&self, directory: InodeId) -> Vec<Said> {
         self.said(directory, RetentionSetting::Expire, &|_, left| left)
     }
@@ -322,8 +328,9 @@ impl Places {
         found
     }
 
-    /// Removes and returns the former parents of a directory and its ancestors that no longer keep anything.
-    /// The shards should forget them too, because they record only a few.
+    /// Removes and returns those former parents of a directory and its ancestors whose policies and snapshots
+    /// no longer retain any entry. The shards should forget these parents too, because a shard records only a
+    /// few per directory.
     pub fn take_over(
         &mut self,
         directory: InodeId,
@@ -338,7 +345,7 @@ impl Places {
             above.insert(inode);
         });
         for inode in above {
-            // Skip removed directories, whose only policies are those of their last location.
+            // Skip removed directories, which get their policies only from their last parent.
             let place = self.known.get(&inode).and_then(Option::as_ref).filter(|place| place.owner != 0);
             let Some(place) = place.filter(|place| !place.was_in.is_empty()) else { continue };
             // New snapshots may still be taken of instants within the grace period.
@@ -367,8 +374,8 @@ impl Places {
         if inherits(place, RetentionSetting::Keep, now) && keep.iter().any(|said| said.ends > now) {
             return true;
         }
-        // Subdirectories may have their own `keep`, and for that time they keep as many versions as this
-        // location specifies.
+        // A subdirectory may have its own `keep` time, during which it retains as many versions as the former
+        // parent's policy specifies.
         let versions = |from| self.said_from(from, RetentionSetting::Versions, &|_, _| Time::MAX).into_iter();
         let there_is = versions(there).filter(|said| said.ends > now).map(|said| said.value).max();
         let here_is = versions((here, Time::MAX)).filter(|said| said.left.min(said.ends) == Time::MAX);
@@ -402,9 +409,9 @@ impl Places {
         pins.iter().any(is_held)
     }
 
-    /// Returns whether `top` limits history and the former parent `was` shows that a directory came from
-    /// outside `top` (GC-17). If that were forgotten, a writer could expire the history of a directory that
-    /// has its own `keep` by moving it there.
+    /// Returns whether `top` has a quota on history and the former parent `was` shows that a directory came
+    /// from outside `top` (GC-17). If that parent were forgotten, a writer could expire the history of a
+    /// directory that has its own `keep` by moving it under `top`.
     fn spares_from_limit(&self, was: &FormerParent, top: InodeId) -> bool {
         let place = |inode: InodeId| self.known.get(&inode).and_then(Option::as_ref);
         let former = InodeId(was.directory);
@@ -421,9 +428,9 @@ impl Places {
         found
     }
 
-    /// Returns the last time at which a directory was not at or below `top`. The result is unset if it always
-    /// was, and `Time::MAX` if it is outside now. An unknown location counts as outside, and so does `top`
-    /// itself before a handover brought its quota.
+    /// Returns the last time at which a directory was outside the tree of `top`. The result is unset if it
+    /// was always inside, and `Time::MAX` if it is outside now. An unknown location counts as outside. So
+    /// does `top` itself before its quota was transferred to it from another directory (a handover).
     pub fn entered_at(&self, directory: InodeId, top: InodeId) -> Time {
         if directory.is_anchor() {
             // All names of the file must be below `top`.
@@ -462,7 +469,7 @@ impl Places {
     }
 }
 
-/// Returns the value that applies when nothing is known, which keeps everything.
+/// Returns the retention value that applies when the policy is unknown, which retains all history.
 fn everything(word: RetentionSetting) -> Said {
     Said { value: word.default_value(), left: Time::MAX, ends: Time::MAX }
 }

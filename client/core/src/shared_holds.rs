@@ -2,20 +2,20 @@
 //! 0063).
 //!
 //! [`SharedHoldCache`] works on the shards' protocol messages, and sits below the exclusive
-//! [holds](crate::holds). The I/O layer calls it as follows:
+//! [holds](crate::holds) (write delegations). The I/O layer calls it as follows:
 //!
 //! - For a read: [`SharedHoldCache::answer`]. If that returns no reply, call [`SharedHoldCache::ask`], send
 //!   the request, and call [`SharedHoldCache::learn`].
 //! - For a write: call [`SharedHoldCache::begin_write`], send the request, and call
 //!   [`SharedHoldCache::end_write`].
-//! - For its own background requests: [`SharedHoldCache::jobs`] and [`SharedHoldCache::done`].
+//! - For the cache's own background requests: [`SharedHoldCache::jobs`] and [`SharedHoldCache::done`].
 //!
-//! Coordinator transactions need no call, because their steps recall this client's holds like those of any
-//! other client.
+//! Coordinator transactions need no call, because their steps recall this client's delegations just as they
+//! recall any other client's.
 //!
 //! Each shard has one lease (`reader`) and the metadata cached under it (`known`). `answer` builds replies
-//! from that cache, `learn` fills it, and `changes` keeps out replies that a write or a recall has overtaken.
-//! Times come from a clock that keeps running while the host is suspended.
+//! from that cache, `learn` fills it, and `changes` prevents caching of replies that a write or a recall has
+//! made stale. Times come from a clock that keeps running while the host is suspended.
 
 mod answer;
 mod changes;
@@ -49,11 +49,11 @@ pub const IDLE: Duration = Duration::from_secs(60);
 const READERS_MAX: usize = 64;
 /// Memory limit of the whole cache, enough for about 400,000 names with their attributes.
 const BYTES_MAX: usize = 128 << 20;
-/// Maximum number of held directories per shard. The rest of the leader's limit is left for directories whose
-/// release has not reached the leader yet.
+/// Maximum number of directories with a read delegation (shared hold) per shard. The rest of the leader's
+/// limit is left for directories whose release has not reached the leader yet.
 const DIRECTORIES_MAX: usize = READER_HOLDS_MAX / 4 * 3;
 
-/// The shared holds of one client.
+/// One client's read delegations (shared holds), and the metadata that is cached under them.
 #[derive(Debug)]
 pub struct SharedHoldCache {
     /// Human-readable name of the client.
@@ -83,7 +83,8 @@ struct Demand {
 /// A read that is in flight.
 #[derive(Debug, Clone)]
 pub struct InFlightRead {
-    /// The value for `ShardRequest.share`. A client with exclusive holds adds their token to it.
+    /// The value for `ShardRequest.share`. A client with write delegations (exclusive holds) adds their token
+    /// to this value.
     pub share: Option<pb::Share>,
     shard: ShardId,
     token: u64,
@@ -98,18 +99,19 @@ pub struct InFlightWrite {
     shard: ShardId,
     token: u64,
     began: LeaseSequence,
-    /// For each operation of the write, the things that it may change.
+    /// For each operation of the write, the names and inodes that it may change.
     touches: Vec<Vec<WriteEffect>>,
 }
 
-/// A background request of the shared holds. It bypasses all holds and queues of this client, so that it
-/// never waits for a write.
+/// A background request that maintains the read delegations (shared holds). The request bypasses all
+/// delegations and queues of this client, so that it never waits for a write.
 #[derive(Debug, Clone)]
 pub struct Job {
     pub shard: ShardId,
     pub op: Op,
-    /// Whether the request releases holds. Files that were opened from those holds have no spans yet, so the
-    /// caller must report the shard's open files first (GC-12).
+    /// Whether the request releases read delegations. Files that were opened from the cache under those
+    /// delegations have no spans yet, so the caller must first report which files it has open on the shard
+    /// (GC-12).
     pub gives_up_holds: bool,
     purpose: SharedJobPurpose,
 }
@@ -137,7 +139,8 @@ impl Job {
     }
 }
 
-/// Returns whether `op` is a kind of read that shared holds can serve.
+/// Returns whether `op` is a kind of read that can be served from the cache under read delegations (shared
+/// holds).
 pub fn covers(op: &Op) -> bool {
     match op {
         Op::Walk(walk) => walk.at == 0,
@@ -198,8 +201,8 @@ impl SharedHoldCache {
         reader.is_some_and(|it| it.is_trusted(now) && it.known.directories.contains_key(&directory))
     }
 
-    /// Invalidates the attributes of `inode`, so that the next read gets the fields that no hold covers from
-    /// the shard.
+    /// Invalidates the cached attributes of `inode`, so that the next read goes to the shard and gets the
+    /// fields that no read delegation covers.
     pub fn forget_attributes(&mut self, inode: InodeId) {
         if let Some(reader) = self.readers.get_mut(&inode.shard()) {
             reader.known.forget_attributes(inode);
@@ -281,9 +284,9 @@ impl SharedHoldCache {
         }
     }
 
-    /// Registers a write just before it is sent. If it is known what the write may change, that is
-    /// invalidated, and the lease is added to the write so that it recalls none of the lease's holds. Any
-    /// other write recalls this client's holds like those of other clients.
+    /// Registers a write just before it is sent. If the write's possible effects are known, invalidates the
+    /// affected cache entries and adds the lease to the write, so that the write recalls none of this lease's
+    /// read delegations. Any other write recalls this client's delegations just as it recalls other clients'.
     pub fn begin_write(&mut self, shard: ShardId, write: &mut pb::Write) -> Option<InFlightWrite> {
         let reader = self.readers.get_mut(&shard)?;
         let lease = reader.lease()?;
@@ -297,13 +300,14 @@ impl SharedHoldCache {
         Some(InFlightWrite { shard, token: reader.token, began, touches })
     }
 
-    /// Completes a write. `results` has one result per operation, or is `None` if there was no reply. A write
-    /// that may still be applied would recall nothing, so in that case the lease is released (CL-51).
+    /// Completes a write. `results` has one result per operation, or is `None` if there was no reply. If the
+    /// write may still be applied later, the lease is released, because that write would not recall this
+    /// client's read delegations (CL-51).
     pub fn end_write(&mut self, writing: InFlightWrite, results: Option<&[pb::WriteResult]>) {
         let InFlightWrite { shard, token, began, touches } = writing;
         let Some(reader) = self.reader(shard, token) else { return };
-        // A rejection without a time is not in the log, and does not show whether an earlier attempt was
-        // applied.
+        // A rejection without a timestamp is not in the shard's log, and does not show whether an earlier
+        // attempt was applied.
         let is_logged =
             |all: &&[pb::WriteResult]| all.len() == touches.len() && all.iter().all(|it| it.time != 0);
         match results.filter(is_logged) {

@@ -14,18 +14,21 @@ use std::time::Duration;
 /// Interval at which the driver checks the waiting blocks. Blocks that are written faster than this cause no
 /// probe.
 pub const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// How much later another host's probe must have been sent for a host to count as silent. Together with the
-/// next check, this gives a host as much time as followers give a leader before they elect a new one.
+/// A host counts as unresponsive (silent) once another host has answered a probe that was sent this much
+/// later. Together with the wait for the next check, this gives a host as much time as followers give a
+/// leader before they elect a new one.
 const SILENT_AFTER: Duration = Duration::from_millis(600);
-/// Interval between probes of a host that is silent or has failed more than [`QUICK_RETRIES`] probes.
+/// Interval between probes of a host that is unresponsive (silent) or has failed more than [`QUICK_RETRIES`]
+/// probes.
 const LONG_PAUSE: Duration = Duration::from_secs(1);
 const QUICK_RETRIES: u32 = 5;
-/// Maximum number of silent disks that a request lists per span, so that a batch fits into one message.
+/// Maximum number of disks on unresponsive hosts that a request lists per span, so that a batch of requests
+/// fits into one message.
 const AVOIDED_MAX: usize = 512;
 
 #[derive(Debug, Clone, Copy)]
 struct Probe {
-    /// When the first attempt was sent.
+    /// When the first attempt of this probe was sent.
     since: Duration,
     failures: u32,
     is_silent: bool,
@@ -96,8 +99,8 @@ impl<H: Ord + Clone> Silences<H> {
         self.unanswered.get(host).is_some_and(|probe| probe.is_silent)
     }
 
-    /// Returns the `disks` that are on silent hosts, or an empty list if fewer than `needed` other disks
-    /// would remain.
+    /// Returns the `disks` that are on unresponsive (silent) hosts, or an empty list if fewer than `needed`
+    /// other disks would remain.
     pub fn avoided(&self, disks: impl Iterator<Item = (u64, H)>, needed: usize) -> Vec<u64> {
         if !self.unanswered.values().any(|probe| probe.is_silent) {
             return Vec::new();

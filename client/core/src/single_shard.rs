@@ -8,8 +8,8 @@ use std::time::Duration;
 use eggs_proto::pb::write_result;
 use eggs_proto::{ServiceError, ShardError, pb};
 
-/// How long a call waits for the coordinator's locks before it falls back to the coordinator, whose queue is
-/// fair.
+/// How long a call retries on a shard that is blocked by the coordinator's locks. After that, the call goes
+/// to the coordinator, whose queue is fair.
 const LOCKED_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The next step after an attempt to run an operation on a shard.
@@ -28,14 +28,15 @@ pub enum Next {
 pub fn next<E>(asked: &Result<pb::WriteResult, E>, waited: Duration) -> Next {
     match asked.as_ref().ok().and_then(refusal) {
         Some(ShardError::Locked) if waited < LOCKED_TIMEOUT => Next::Repeat,
-        // A group rejects with `UnsupportedVersion` until it has learned that all hosts are upgraded.
+        // A replication group rejects the operation with `UnsupportedVersion` until it has learned that all
+        // hosts are upgraded.
         Some(ShardError::Locked | ShardError::UnsupportedVersion) => Next::Coordinator,
         _ => Next::Return,
     }
 }
 
 /// Returns why the shard's log rejected the operation, or `None` if it was applied or may still be. A
-/// rejection of the whole request has no time, and does not show whether an earlier attempt was applied.
+/// rejection of the whole request has no timestamp, and does not show whether an earlier attempt was applied.
 pub fn refusal(result: &pb::WriteResult) -> Option<ShardError> {
     match &result.result {
         Some(write_result::Result::Error(error)) if result.time != 0 => ShardError::from_code(error.code),

@@ -26,7 +26,8 @@ pub use self::placement::{WritableHosts, is_long};
 pub use self::transfer::{FetchWait, TransferProgress};
 use crate::silence::Silences;
 
-/// Minimum duration of a late call, so that a disk seek or the latency to another site does not count.
+/// A call that is shorter than this never counts as late, so that a disk seek or the latency to another site
+/// does not make a host look slow.
 const LATE_AFTER: Duration = Duration::from_millis(50);
 /// A call is late if it is this many times slower than most calls to other hosts that started at the same time
 /// or later.
@@ -35,17 +36,20 @@ const LATE_FACTOR: f64 = 4.0;
 const TIMED_OUT_FACTOR: f64 = 2.0;
 /// Calls that start within this interval count as simultaneous, as the calls for one span do.
 const TOGETHER: Duration = Duration::from_millis(200);
-/// Minimum number of other hosts that are needed to establish a normal duration.
+/// Minimum number of other hosts that are needed to establish how long a call normally takes.
 const OTHERS_MIN: usize = 2;
-/// Amount of lost time at which a host counts as slow.
+/// A host counts as slow once its late calls have taken this much longer in total than its on-time calls.
 const SLOW_AFTER: Duration = Duration::from_secs(2);
-/// Maximum time that a single call counts for, because one long call may be just a stall.
+/// Maximum time that a single call contributes to judging a host as slow, because one long call may be just a
+/// stall.
 const COUNTED_MAX: Duration = Duration::from_secs(1);
 /// A host that gets no calls is forgotten after this time.
 const REMEMBERED_FOR: Duration = Duration::from_secs(600);
-/// How long a host counts as slow after a long block was far behind. After that, a span tests the host again.
+/// How long a host counts as slow after a large block's transfer to it fell far behind the other blocks of
+/// its span. After that, a new span tests the host again.
 const SLOW_FOR: Duration = Duration::from_secs(15);
-/// Replaces `SLOW_FOR` for short blocks, with which detecting a slow host again takes much longer.
+/// Replaces `SLOW_FOR` if the host was found slow from writes of small blocks, because detecting a slow host
+/// again takes much longer with those.
 const SLOW_FOR_SHORT_BLOCKS: Duration = Duration::from_secs(90);
 /// How long a host stays suspect after it was slow.
 const SUSPECT_FOR: Duration = Duration::from_secs(60);
@@ -57,7 +61,8 @@ pub type HostAddress = Arc<str>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum HostStatus {
     Healthy,
-    /// The host was slow recently. New spans use it, but leave it as soon as it falls behind again.
+    /// The host was slow recently. New spans use it, but switch to another host as soon as a transfer to it
+    /// falls behind again.
     Suspect,
     /// New spans avoid the host if their layout allows it.
     Slow,
@@ -66,8 +71,9 @@ pub enum HostStatus {
 }
 
 impl HostStatus {
-    /// Returns whether a block that is far behind after `took` on such a host justifies a narrower layout.
-    /// Janitors must re-encode such a span later, and a short stall is not worth that.
+    /// Returns whether to switch to a narrower layout when a block on a host with this status is far behind
+    /// the others after `took`. Janitors must re-encode such a span later, and a short stall is not worth
+    /// that.
     pub fn is_worth_narrowing(self, took: Duration) -> bool {
         self > HostStatus::Healthy || took >= SLOW_AFTER
     }
@@ -123,9 +129,10 @@ fn count(call: CompletedCall, until: &mut Duration) -> Duration {
 /// Everything that a client knows about the speed of hosts.
 #[derive(Debug, Default)]
 pub struct SlowHosts {
-    /// The probes of hosts that blocks are waiting for.
+    /// The liveness probes of hosts for which block writes are waiting.
     pub probes: Silences<HostAddress>,
-    /// Timings by storage class and host. Hard disks would always be late compared with flash.
+    /// Call timings by storage class and host. The classes are separate because hard disks would always look
+    /// late compared with flash.
     timings: BTreeMap<(u32, HostAddress), HostTimings>,
     /// The host that was most recently found slow, and the time until which it counts as slow.
     slow: Option<(HostAddress, Duration)>,
@@ -147,7 +154,8 @@ impl SlowHosts {
         (now < *until + SUSPECT_FOR).then_some((host, status))
     }
 
-    /// Records that a long block was far behind on `host`, and that its span could do without the host.
+    /// Records that a large block's transfer to `host` fell far behind the other blocks of its span, and that
+    /// the span could do without the host.
     pub fn record_far_behind(&mut self, host: HostAddress, now: Duration) {
         self.slow = Some((host, now + SLOW_FOR));
     }
@@ -169,8 +177,8 @@ impl SlowHosts {
         if timings.lost < SLOW_AFTER && call.end != CallEnd::TimedOut {
             return false;
         }
-        // Keep half of the lost time, so that the host is detected sooner next time, but not because of one
-        // short stall.
+        // Keep half of the host's accumulated delay, so that it is detected as slow sooner next time, but not
+        // because of one short stall.
         timings.lost = SLOW_AFTER / 2;
         self.slow = Some((Arc::clone(host), call.ended + SLOW_FOR_SHORT_BLOCKS));
         true

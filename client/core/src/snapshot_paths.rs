@@ -17,7 +17,8 @@ use std::sync::Arc;
 use eggs_proto::InodeId;
 use eggs_proto::pb::{DirectoryPlaces, Entry, FormerParent, Pin};
 
-/// Maximum total number of steps over all paths (JA-5). The rest of a path counts as unknown.
+/// Maximum total number of directories (steps) on the paths to all snapshots (JA-5). Beyond this limit, the
+/// rest of a path counts as unknown.
 const STEPS_MAX: usize = 1 << 20;
 
 /// A directory, and the instant of a snapshot.
@@ -28,10 +29,10 @@ type DirectoryAt = (InodeId, u64);
 pub struct Ways {
     /// One snapshot for each directory that has any.
     tops: BTreeMap<InodeId, Arc<Pin>>,
-    /// For each step, one of the snapshots whose paths include it. `InodeId::NULL` stands for an unknown part
-    /// of a path.
+    /// For each directory and instant on the path to a snapshot, one of the snapshots whose paths include it.
+    /// `InodeId::NULL` stands for an unknown part of a path.
     steps: BTreeMap<DirectoryAt, Arc<Pin>>,
-    /// The steps whose parents are not known yet.
+    /// The directories on snapshot paths whose parents are not known yet.
     waiting: Vec<(DirectoryAt, Arc<Pin>)>,
 }
 
@@ -77,9 +78,9 @@ impl Ways {
         }
     }
 
-    /// Returns a snapshot that needs a dead entry, because the entry is a name on the snapshot's path or owns
-    /// its directory. If part of a path is unknown, every name that a directory had at that instant may be on
-    /// it.
+    /// Returns a snapshot that needs a deleted entry, because the entry is a name on the snapshot's path or
+    /// owns the snapshot's directory. If part of a path is unknown, every name that a directory had at the
+    /// snapshot's instant may be on that path.
     pub fn pin(&self, entry: &Entry) -> Option<&Pin> {
         let target = InodeId(entry.target);
         let seen = entry.created_at..entry.died_at;

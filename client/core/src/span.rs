@@ -143,12 +143,13 @@ impl StoredSpan {
         let has_class = storage_class == self.storage_class;
         let by_former_defaults = || Rules::new(&pb::Policies::default())?.never_inline(self.size);
         match usual.fitting() {
-            // The janitor adapts a fitted span to the available drives.
+            // The janitor adapts a span with an automatically chosen (fitted) layout to the available drives.
             Some(fitting) if fitting.fit() == layout.fit() => {
                 layout.parity() >= fitting.parity_min as usize
                     && (has_class || fitting.fit() == pb::Fit::AnyClass)
             }
-            // Spans that were stored under the former defaults can still be shared after an upgrade.
+            // Spans that were stored with the former default layout can still be shared between files after
+            // an upgrade.
             Some(fitting) if fitting.fit() == pb::Fit::AnyClass && by_former_defaults() == Ok(stored) => {
                 layout.parity() >= usual.parity()
             }

@@ -1,8 +1,8 @@
 //! The versions of a key, as S3 presents them (ADR 0080).
 //!
-//! A key's entries are stored under its two names, in the directory at its path and in the directories that
-//! had this path before ([`Stay`]). This module turns the entries into a stack of versions. [`Reader`] does
-//! that page by page, and [`Planner`] decides how to drop one version.
+//! A key's entries are stored under either of two file names, in the directory at the key's path and in the
+//! directories that had this path before ([`Stay`]). This module turns the entries into a stack of versions.
+//! [`Reader`] does that page by page, and [`Planner`] decides how to drop one version.
 
 mod bookmark;
 mod plan;
@@ -40,7 +40,7 @@ pub enum VersionId {
     /// The inode of the version's file. If that file has been a version before, the value is instead the
     /// instant at which this version began.
     Inode(InodeId),
-    /// The implied delete marker above the given file.
+    /// The delete marker that is shown, but not stored, after the given file was deleted without a marker.
     Implied(InodeId),
 }
 
@@ -90,7 +90,8 @@ pub struct KeyVersion {
     pub kind: Kind,
     pub is_latest: bool,
     pub directory: InodeId,
-    /// The version's entry. An implied marker has the entry of the file below it.
+    /// The version's directory entry. A delete marker that is only implied, not stored, has the entry of the
+    /// deleted file.
     pub entry: pb::Entry,
 }
 
@@ -142,12 +143,13 @@ pub struct Place {
 }
 
 impl Place {
-    /// Returns the stays of the directories, assuming that they were never moved.
+    /// Returns the periods (stays) during which the directories were at this path, assuming that they were
+    /// never moved.
     pub fn stays(&self) -> Vec<Stay> {
         self.directories().map(Stay::always).collect()
     }
 
-    /// Returns the directories whose dead maps may contain versions.
+    /// Returns the directories whose deleted entries may include versions.
     pub fn directories(&self) -> impl Iterator<Item = InodeId> + '_ {
         self.living.iter().chain(&self.removed).copied().filter(|_| self.versioned.is_some())
     }
@@ -169,7 +171,8 @@ pub fn began_at(versioned: &Versioned) -> Time {
     versioned.versioning.changes.first().map_or(Time::MAX, |&first| Time(first))
 }
 
-/// Returns whether a living or dead entry is a version, ignoring whether a newer `null` version hides it.
+/// Returns whether a current or deleted entry is an S3 version, ignoring whether a newer `null` version hides
+/// it.
 pub fn is_version(versioned: Option<&Versioned>, entry: &pb::Entry, now: Time) -> bool {
     if entry.version_until() == Time::MAX {
         return InodeId(entry.target).is_file() && !entry.placeholder;
@@ -203,14 +206,14 @@ pub fn versions_of(
     shown.collect()
 }
 
-/// Returns a sort key that puts the newest entry last. If both names of a key point to files, readers get the
-/// file under the first name.
+/// Returns a sort key that puts the newest entry last. An S3 key can be stored under two file names. If both
+/// point to files, readers get the file under the first name.
 fn rank(entry: &pb::Entry) -> impl Ord + use<> {
     let is_living = entry.version_until() == Time::MAX;
     (is_living, is_living && !entry.name.ends_with(BESIDE), entry.version_since(), entry.died_at)
 }
 
-/// Returns a value that is equal for the living and the dead entry of one version.
+/// Returns a value that identifies a version, and is the same before and after its entry is deleted.
 fn identity(entry: &pb::Entry) -> (u64, Time) {
     (entry.target, entry.version_since())
 }

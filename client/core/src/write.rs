@@ -12,16 +12,18 @@ use eggs_proto::{BlockId, BlockServiceId, pb};
 use crate::encode::{Encoded, encode};
 use crate::layout::Storage;
 
-/// Maximum number of rounds in which blocks of one span are placed again before the span fails.
+/// Maximum number of times that the shard is asked for other disks for a span's blocks before the write of
+/// the span fails.
 pub const REPLACE_ROUNDS_MAX: u32 = 8;
-/// Maximum accepted length of a certificate or proof.
+/// Maximum accepted length of a block's write certificate, or of a block service's proof of the write.
 const MAC_BYTES_MAX: usize = 64;
 
 /// A block that should be written.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WriteBlock {
     pub index: usize,
-    /// Number of times that this block has been placed. Pass it back with the outcome.
+    /// Number of times that this block has been assigned to a disk. Pass this number back with the outcome of
+    /// the write.
     pub attempt: u32,
     pub service: BlockServiceId,
     pub block: BlockId,
@@ -31,7 +33,7 @@ pub struct WriteBlock {
 }
 
 impl WriteBlock {
-    /// Creates the write for a block at the place that the shard has chosen.
+    /// Creates the write for a block on the disk that the shard has chosen.
     pub fn placed(placed: &pb::PlacedBlock, attempt: u32) -> WriteBlock {
         WriteBlock {
             index: placed.index as usize,
@@ -54,13 +56,13 @@ pub enum WriteStep {
         indexes: Vec<u32>,
         avoid: Vec<u64>,
     },
-    /// Like `Replace`, but for blocks that are still being written. If the shard has no other place, call
-    /// [`WriteSpan::not_moved`].
+    /// Like `Replace`, asks the shard for other disks, but for blocks that are still being written. If the
+    /// shard has no other disk, call [`WriteSpan::not_moved`].
     Move {
         indexes: Vec<u32>,
         avoid: Vec<u64>,
     },
-    /// Every block is durable. Contains one proof per block, in order.
+    /// Every block is durable. Contains the block service's proof of the write for each block, in order.
     Ready(Vec<Bytes>),
     /// Writing the span failed, for the given reasons.
     Failed(String),
@@ -102,7 +104,7 @@ pub struct PlacementError(pub String);
 
 #[derive(Debug)]
 enum BlockWriteState {
-    /// Waiting to be placed.
+    /// The block is waiting for the shard to assign it to a disk.
     Unplaced,
     Writing(BlockServiceId),
     Written(Bytes),
@@ -116,7 +118,8 @@ pub struct WriteSpan {
     spills: bool,
     is_fitted: bool,
     is_mirrored: bool,
-    /// The fallback to use if the shard placed no blocks, which may be another layout that it proposed.
+    /// The fallback to use if the shard assigned no blocks to disks, for example another layout that the
+    /// shard proposed.
     left_out: Option<Instead>,
     first_block: BlockId,
     crcs: Vec<u32>,
@@ -126,9 +129,9 @@ pub struct WriteSpan {
     avoided: Vec<u64>,
     failed: BTreeSet<u64>,
     silent: Vec<u64>,
-    /// Whether the shard had no other place for the blocks on unresponsive services.
+    /// Whether the shard had no other disks for the blocks on unresponsive services.
     stays: bool,
-    /// Whether the last move was away from a host that is slow but still works.
+    /// Whether blocks were last reassigned in order to leave a host that is slow but still works.
     is_leaving_slow: bool,
     rounds: u32,
     replacing: Vec<u32>,
@@ -176,8 +179,8 @@ impl WriteSpan {
         Ok(span)
     }
 
-    /// Like [`WriteSpan::new`], but also handles a fitted span, for which the shard may propose another
-    /// layout.
+    /// Like [`WriteSpan::new`], but also handles a span with an automatically chosen (fitted) layout, for
+    /// which the shard may propose another layout.
     pub fn answered(blocks: &pb::NewBlocks, reply: &pb::EdenReply) -> Result<WriteSpan, PlacementError> {
         let Some(layout) = reply.blocks.first().and_then(|first| first.instead) else {
             return WriteSpan::new(blocks, &reply.blocks);
@@ -251,7 +254,7 @@ impl WriteSpan {
         self.failed.iter().map(|&id| BlockServiceId(id))
     }
 
-    /// Returns the services whose proofs are still outstanding.
+    /// Returns the block services that have not yet confirmed their block writes with a proof.
     pub fn awaited(&self) -> impl Iterator<Item = BlockServiceId> {
         self.slots.iter().filter_map(|(slot, _)| match slot {
             BlockWriteState::Writing(service) => Some(*service),
@@ -259,7 +262,7 @@ impl WriteSpan {
         })
     }
 
-    /// Returns whether `block` is still at this placement and has no proof yet.
+    /// Returns whether this attempt to write `block` is still the current one and has not been confirmed yet.
     pub fn awaits(&self, block: &WriteBlock) -> bool {
         self.current(block.index, block.attempt).is_some()
     }
@@ -279,9 +282,10 @@ impl WriteSpan {
         }
     }
 
-    /// Reports that `services` are on a host that is far behind, so that their blocks are moved elsewhere
-    /// (CL-22). Only the blocks of a fitted span are moved, because for those the shard rejects placements
-    /// that survive fewer failures than the cluster promises.
+    /// Reports that `services` are on a host whose transfers are far behind the others, so that their blocks
+    /// are moved elsewhere (CL-22). Blocks are only moved if the span has an automatically chosen (fitted)
+    /// layout, because for such spans the shard rejects placements that survive fewer failures than the
+    /// cluster promises.
     pub fn slow(&mut self, services: Vec<u64>) {
         if self.over || !self.is_fitted || self.rounds > 0 {
             return;
@@ -296,8 +300,8 @@ impl WriteSpan {
     }
 
     /// Returns the placement request to send after the shard has declined to move blocks off a slow host: the
-    /// whole span, without the disks in `avoid`. The reply proposes a narrower layout, and the blocks keep
-    /// their places until the span is sent in that layout.
+    /// whole span, without the disks in `avoid`. The reply proposes a narrower layout, and the blocks stay
+    /// assigned to their disks until the span is sent in that layout.
     ///
     /// Returns `None` if the host was unresponsive rather than slow.
     pub fn around_slow(&self, encoded: &Encoded, avoid: &[u64]) -> Option<pb::NewBlocks> {
@@ -311,7 +315,7 @@ impl WriteSpan {
     }
 
     /// Stops avoiding the `slow` disks if the span found no space without them, because a slow host is not a
-    /// reason to use the bucket. Returns whether the span should be offered to the disks again.
+    /// reason to use the cloud bucket. Returns whether the span should be offered to the disks again.
     pub fn returns_to(&mut self, slow: &[u64]) -> bool {
         let has_avoided = self.avoided.iter().any(|disk| slow.contains(disk));
         let returns = self.is_fitted && self.is_left_to_bucket() && has_avoided;

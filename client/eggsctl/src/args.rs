@@ -16,7 +16,7 @@ pub use crate::global::{SecretArgs, shuckle_address};
 use crate::in_mount::InMount;
 use crate::moment;
 
-/// Prints JSON instead of text.
+/// The flag that makes a command print JSON instead of text.
 #[derive(Debug, Clone, Copy, Args)]
 pub struct JsonFlag {
     /// Print one JSON document
@@ -24,7 +24,7 @@ pub struct JsonFlag {
     pub json: bool,
 }
 
-/// Reads from history.
+/// The `--at` argument, which makes a command read an earlier state from history.
 #[derive(Debug, Clone, Args)]
 pub struct AtArg {
     /// Read the state at this time, or in the snapshot with this name. Examples: 10min (ago), 15:00 (today),

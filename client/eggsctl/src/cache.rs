@@ -82,8 +82,8 @@ impl CacheArgs {
 /// How a mount or a server reads from the caches of other hosts.
 #[derive(Debug, Clone, Args)]
 pub struct PeerArgs {
-    /// How long a peer may take to fetch a piece before this host fetches it too; `never` disables reading
-    /// from peers
+    /// How long a peer may take to fetch data before this host fetches it too; `never` disables reading from
+    /// peers
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = period)]
     peer_timeout: Duration,
     /// Assumed throughput of peers in bytes per second, until it has been measured

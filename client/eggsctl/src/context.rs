@@ -38,8 +38,7 @@ pub struct CommandContext {
     client: OnceLock<Client>,
     cache: OnceLock<Cache>,
     peers: OnceLock<Option<PeerSettings>>,
-    /// The path at which a command that changes the cluster looked for the cluster's secret without finding
-    /// it.
+    /// Where the cluster's secret was looked for and not found. Set by commands that change the cluster.
     no_secret: OnceLock<PathBuf>,
 }
 
@@ -83,7 +82,8 @@ impl CommandContext {
         Ok(self.client.get_or_init(|| connected))
     }
 
-    /// Returns the tree operations, set up to print the errors for entries that they reject.
+    /// Returns the API for operations on directory trees, set up to print an error for each entry that is
+    /// rejected.
     pub async fn trees(&self) -> Outcome<Trees> {
         Ok(self.printing(self.client().await?, |_, _| Ok(())))
     }
@@ -182,7 +182,8 @@ impl CommandContext {
             };
         let named = std::env::var_os("EGGS_SECRET_FILE").filter(|_| !is_enough).map(PathBuf::from);
         match named.filter(|path| eggs_daemon::Secret::load(path).is_ok()) {
-            // The secret may belong to another cluster, so fall back to the first connection.
+            // If the secret is rejected, it may belong to another cluster, so fall back to the connection
+            // that was made without it.
             Some(path) => {
                 let with_secret = self.connect_with_secret(&path).await;
                 with_secret.or_else(|refused| connected.map_err(|_| refused))

@@ -11,7 +11,8 @@ pub async fn of(client: &Client, path: &ClusterPath) -> Exposure {
     Internal(client).exposure(path.as_bytes()).await
 }
 
-/// Prints a note for each new exposure of the files at `path`, compared with their earlier exposure `before`.
+/// Prints a note for each `expire` policy or share link that now covers the files at `path` and did not cover
+/// them `before`.
 pub async fn note(out: &Out, client: &Client, path: &ClusterPath, before: &Exposure) {
     for note in Internal(client).exposure_notes(path.as_bytes(), before).await {
         out.remark(format_args!("note: {path}: {note}"));

@@ -114,7 +114,7 @@ impl CommandFailure {
         }
     }
 
-    /// Whether the remaining operands would fail, too.
+    /// Returns whether this failure would also occur for the command's remaining operands.
     pub fn is_final(&self) -> bool {
         !matches!(self, CommandFailure::Refused { .. } | CommandFailure::Reported)
     }

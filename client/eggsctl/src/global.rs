@@ -20,7 +20,7 @@ pub const DEFAULT_DATA: &str = "$XDG_DATA_HOME/eggsfs, else ~/.local/share/eggsf
 #[command(next_help_heading = "Options for all commands")]
 pub struct Global {
     /// Address of shuckle, the registry of the cluster. Separate several addresses by commas; one reachable
-    /// address is enough [default: those of the login, else 127.0.0.1:5000]
+    /// address is enough [default: the login's addresses, else 127.0.0.1:5000]
     #[arg(
         long = "shuckle",
         global = true,
@@ -46,7 +46,7 @@ pub struct Global {
 }
 
 impl Global {
-    /// The addresses from the command line or the environment, if there are any.
+    /// Returns the registry addresses from the command line or the environment, if there are any.
     pub fn named(&self) -> Option<&[String]> {
         Some(&self.typed_shuckle[..]).filter(|addresses| !addresses.is_empty())
     }

@@ -38,8 +38,8 @@ const RELEASE_MAX: Duration = Duration::from_secs(10);
 const NOT_RUNNABLE: u8 = 126;
 const NOT_FOUND: u8 = 127;
 
-/// Runs the command `words`, then releases `guard`. The outcome is the exit code of the command, unless the
-/// guard was lost.
+/// Runs the command `words`, then releases the lock or key `guard`. The outcome is the exit code of the
+/// command, unless the lock or key was lost.
 pub async fn run(context: &CommandContext, path: &ClusterPath, guard: Guard, words: &[OsString]) -> Outcome {
     let failed = |error: &io::Error| CommandFailure::io(words[0].display(), error);
     let mut job =
@@ -111,7 +111,8 @@ impl LockedProcessGroup {
         let mut command = Command::new(&words[0]);
         command.args(&words[1..]).env("EGGS_FENCE", guard.number().to_string()).process_group(0);
         command.envs(guard.slot().map(|slot| ("EGGS_SLOT", slot.to_string())));
-        // Covers the short window until the watchdog knows the process group.
+        // Kill the command if this process dies in the short window before the watchdog knows the command's
+        // process group.
         die_with_parent(&mut command);
         let group = Pid::from_child(&command.spawn()?);
         let terminal = File::open("/dev/tty").ok();
@@ -127,7 +128,7 @@ impl LockedProcessGroup {
     }
 
     /// Waits for the command and returns its exit code. Returns `None` if the command was signalled to
-    /// terminate because the guard was at risk.
+    /// terminate because its lock or key was about to be lost.
     async fn supervise(&mut self, guard: &Guard) -> io::Result<Option<u8>> {
         let mut warnings =
             pin!(stream::iter([(guard.at_risk(), Signal::TERM), (guard.lost(), Signal::KILL)]).then(

@@ -35,7 +35,7 @@ pub fn start(verbose: u8) {
     // Hide audit lines, which in a command come only from the temporary copy of the cluster that
     // `backup verify` runs.
     let filter = "audit=off".parse().into_iter().fold(filter_or(filter), EnvFilter::add_directive);
-    // Fails only when there is a subscriber already.
+    // Initialization fails only if a log subscriber is already installed.
     let _ = fmt()
         .with_env_filter(filter)
         .with_writer(io::stderr)

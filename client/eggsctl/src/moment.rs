@@ -13,8 +13,8 @@ use crate::stderr::warn;
 
 /// Time after which a command stops checking further paths for whether they were created after `--at`.
 const EXPLAINING_MAX: Duration = Duration::from_secs(1);
-/// The check of one path may take `--timeout` divided by this number. A busy cluster may need several
-/// seconds.
+/// Checking whether one path was created after `--at` may take `--timeout` divided by this number. A busy
+/// cluster may need several seconds.
 const LOOKUP_TIMEOUT_DIVISOR: u32 = 3;
 
 /// Warns that a short number without a unit means nanoseconds since 1970, which few users intend.
@@ -29,7 +29,7 @@ fn warn_of_number(time: &Typed) {
 
 /// Maximum distance of a time in the future: a hundred years. Times can only be printed up to the year 2262.
 pub const AHEAD_MAX: Duration = Duration::from_secs(36_525 * 24 * 3600);
-/// Longest lock that can be set without `--yes`.
+/// Longest object lock or snapshot lock that can be set without `--yes`.
 const LOCK_UNASKED_MAX: Duration = Duration::from_secs(366 * 24 * 3600);
 
 /// Parses the duration of an object lock, for clap.

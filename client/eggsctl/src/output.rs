@@ -300,7 +300,7 @@ pub fn json_time(time: Time) -> Option<String> {
     (!time.is_unset()).then(|| times::rfc3339(time))
 }
 
-/// JSON fields that mark totals as stored, and so possibly stale. Omitted for exact totals.
+/// JSON fields that mark usage totals as read from stored sums, which may be stale. Omitted for exact totals.
 #[derive(Debug, Serialize)]
 pub struct JsonStored {
     stored: bool,

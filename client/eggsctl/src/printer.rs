@@ -11,7 +11,7 @@ use crate::output::Out;
 
 pub struct Printer<F> {
     out: Arc<Out>,
-    /// The `flags` argument for [`copies::print_event`].
+    /// The options that must be added to the command to resume a copy, passed to [`copies::print_event`].
     flags: &'static str,
     print: Mutex<F>,
 }

@@ -23,8 +23,8 @@ pub struct ProgressBarGuard {
 pub fn start() -> (Progress, ProgressBarGuard) {
     let progress = Progress::new();
     let task = std::io::stderr().is_terminal().then(|| {
-        // Read the counts once up front: operations add up the sizes of local trees, and track the path being
-        // compared, only after the first read.
+        // Read the progress counters once up front, because operations only start to add up the sizes of
+        // local trees, and to track the path being compared, after the counters were first read.
         progress.counts();
         tokio::spawn(show(progress.clone()))
     });

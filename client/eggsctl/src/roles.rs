@@ -13,9 +13,9 @@ pub enum ClusterRoleArg {
     None,
     /// Reads files, names and history
     Reader,
-    /// Also changes and deletes files
+    /// Reads, changes and deletes files
     Writer,
-    /// Also purges, and changes the cluster and retention
+    /// Has a writer's rights, and also purges, and changes the cluster and retention
     Admin,
 }
 
@@ -24,9 +24,9 @@ pub enum ClusterRoleArg {
 pub enum GrantedRole {
     /// Reads files, names and history
     Reader,
-    /// Also changes and deletes files
+    /// Reads, changes and deletes files
     Writer,
-    /// Also purges, and changes retention
+    /// Has a writer's rights, and also purges, and changes retention
     Admin,
 }
 

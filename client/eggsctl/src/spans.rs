@@ -1,4 +1,4 @@
-//! Pieces, spans and the disks of their blocks, as `stat`, `why` and `verify` print them.
+//! Shared ranges (pieces), spans and the disks of their blocks, as `stat`, `why` and `verify` print them.
 
 use eggs_client::{Piece, Span};
 use eggs_proto::pb::Block;
@@ -31,8 +31,8 @@ pub fn json_block(disks: &Disks, service: u64, block: u64) -> Value {
     })
 }
 
-/// Returns where a piece's data comes from: `hole`, `own`, or the inode of the lender (the file whose
-/// contents it shares).
+/// Returns where the data of a file's range (piece) comes from: `hole`, `own`, or the inode of the source
+/// file that the data is shared with.
 fn piece_source(file: InodeId, piece: &Piece) -> String {
     match piece.source {
         None => "hole".to_owned(),

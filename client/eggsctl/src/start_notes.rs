@@ -5,9 +5,10 @@ use std::path::{Path, PathBuf};
 
 #[derive(Debug, Clone, Copy)]
 pub enum StartNote {
-    /// Has one line with the value of `--s3`, and one line with the URL for clients.
+    /// The file that records the S3 options: one line with the value of `--s3`, and one line with the URL for
+    /// clients.
     S3,
-    /// Has one line with the options that make the cluster reachable from other machines.
+    /// The file that records, on one line, the options that make the cluster reachable from other machines.
     Listen,
 }
 

@@ -99,8 +99,8 @@ pub fn collection_line(collection: &Collection) -> String {
     line
 }
 
-/// Returns a line that counts the directories with a policy of an earlier version that were not listed by
-/// name, if there are any.
+/// Returns a line that counts the directories whose policy was set by an earlier release and that were not
+/// listed by name, if there are any.
 pub fn more_old_policies(collection: &Collection) -> Option<String> {
     let more = collection.old_policies_total.saturating_sub(collection.old_policies.len() as u64);
     (more > 0).then(|| format!("and {}", count(more, "more directory", "more directories")))
@@ -223,7 +223,8 @@ fn clock(nanoseconds: i64) -> String {
     if milliseconds.abs() < 0.5 { "0 ms".to_owned() } else { format!("{milliseconds:+.0} ms") }
 }
 
-/// Lists the kinds of stores at each address of `host`, as in `10.0.0.1:5000 crossdir, shard, shuckle`.
+/// Lists the kinds of metadata services (stores) at each address of `host`, as in `10.0.0.1:5000 crossdir,
+/// shard, shuckle`.
 fn stores_text(map: &pb::ClusterMapReply, host: &str) -> String {
     let mut kinds = BTreeMap::<&str, BTreeSet<&str>>::new();
     for store in stores_of(map, host) {

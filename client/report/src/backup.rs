@@ -9,8 +9,8 @@ use eggs_shuckle_core::backups::{BackupLocationStatus, BackupSummary};
 
 use crate::{Error, Result, Wait};
 
-/// How long a problem must persist before it fails the wait. The problem may stem from a round before the
-/// request, or a janitor may still be starting.
+/// How long a backup problem must persist before waiting for the backup fails. The problem may stem from an
+/// attempt before the request, or a janitor may still be starting.
 const PROBLEM_PATIENCE: Duration = Duration::from_secs(15);
 
 /// A bucket that the cluster serves, and that could store the backups.
@@ -23,7 +23,8 @@ pub struct BackupBucket {
     pub is_encrypted: bool,
     /// Whether the bucket already stores the backups.
     pub is_place: bool,
-    /// The addresses of the other buckets that accept new blocks. They may receive some of the copies.
+    /// The addresses of the other buckets that accept new blocks. They may receive some of the copies of file
+    /// contents.
     pub others: Vec<String>,
 }
 

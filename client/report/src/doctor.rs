@@ -33,7 +33,7 @@ use serde::Serialize;
 use crate::view::is_closed;
 use crate::{Kind, Result, heard_map};
 
-/// Minimum size of an unfinished file that gets a note.
+/// Minimum size of an unfinished file for `doctor` to mention it in a note.
 const UNFINISHED_BYTES_MIN: u64 = 1 << 30;
 /// Timeout for each query. A shard replies quickly, even after an election.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -167,7 +167,7 @@ fn find(
     found.extend(upgrade::find(map, probed));
     let site = site::DeploymentKind::of(map);
     found.iter_mut().for_each(|finding| site.fit(map, finding));
-    // Missing replicas come after their cause.
+    // Sort findings about missing replicas after the findings that caused them.
     found.sort_by_key(|finding| (finding.severity, finding.kind == Kind::UnderReplicated));
     found
 }

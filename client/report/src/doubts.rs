@@ -15,7 +15,8 @@ use crate::{Error, Result, heard_map};
 const FOLLOWED_WITHIN: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The risks that an admin accepts in addition to ending a pause or accepting a copy or a restore.
+/// The risks that an admin accepts when resuming garbage collection, beyond ending a pause or accepting that
+/// the cluster was copied or restored.
 #[derive(Debug, Clone, Copy, Default)]
 #[non_exhaustive]
 pub struct Consent {
@@ -25,13 +26,13 @@ pub struct Consent {
     pub discards_newer: bool,
 }
 
-/// Resolves the doubts about clocks, if there are any. Otherwise resumes garbage collection, and accepts a
-/// copy or a restore. Requires an admin. Returns human-readable descriptions of what was accepted, other than
-/// a pause or a restore.
+/// Resolves suspected clock jumps (doubts about clocks), if there are any. Otherwise resumes garbage
+/// collection, and accepts that the cluster was copied or restored. Requires an admin. Returns human-readable
+/// descriptions of what was accepted, other than a pause or a restore.
 ///
 /// # Errors
-/// Fails without changing anything if `consent` does not cover a doubt, or if the cluster is a read-only
-/// restore.
+/// Fails without changing anything if `consent` does not cover one of the suspected problems, or if the
+/// cluster is a read-only restore.
 pub async fn end(client: &Client, consent: Consent) -> Result<Vec<String>> {
     let map = heard_map(client).await?;
     if backups::is_read_only(&map) {
@@ -45,7 +46,7 @@ pub async fn end(client: &Client, consent: Consent) -> Result<Vec<String>> {
         follow_clocks(client).await?;
         return Ok(of_clocks.iter().map(Doubt::to_string).chain(late_locks).collect());
     }
-    // A `Doubt::Gap` ends by itself, so it needs no consent.
+    // A suspicion of the kind `Doubt::Gap` clears by itself, so it needs no consent from the admin.
     if let Some(&doubt) = of_clocks.iter().find(|doubt| !matches!(doubt, Doubt::Gap(_))) {
         return Err(needs_consent(doubt, "If the hosts' clocks are now correct"));
     }

@@ -19,8 +19,8 @@ pub async fn drain_host(client: &Client, host: &str, undo: bool) -> eggs_client:
     let map = client.cluster_map().await?;
     let disks = disks_of(&map, host);
     let (set, clear) = if undo { (0, flags::NO_WRITE) } else { (flags::NO_WRITE, 0) };
-    // The registry rejects flags that would stop all writes, and rejects an unknown host. This order leaves
-    // everything unchanged in both cases.
+    // The registry rejects disk flags that would stop all writes, and rejects draining an unknown host.
+    // Setting the flags first, and only for a known host, leaves everything unchanged in both cases.
     let is_known = map.stores.iter().any(|store| store.host == host);
     if is_known && !disks.is_empty() {
         client.set_flags(&disks, set, clear).await?;
@@ -59,8 +59,8 @@ pub async fn drain_disks(client: &Client, host: &str, undo: bool) -> eggs_client
     Ok(disks.iter().map(|disk| disk.id).collect())
 }
 
-/// Returns the disks that would leave the cluster with a host. Their block service may use a different name
-/// than the host's stores, so disks on a machine that only this host uses are included too.
+/// Returns the disks that would leave the cluster with a host. Their block service may use a different host
+/// name than the host's metadata daemons, so disks on a machine that only this host uses are included too.
 fn leaving_disks<'a>(map: &'a pb::ClusterMapReply, host: &str) -> Vec<&'a pb::BlockServiceInfo> {
     let machines = |here: bool| {
         let stores = map.stores.iter().filter(|store| (store.host == host) == here);
@@ -87,7 +87,7 @@ pub struct BeforeRemoval {
 }
 
 impl BeforeRemoval {
-    /// Returns what blocks the removal of `host`. Returns `None` if the host holds nothing and will receive
+    /// Returns what blocks the removal of `host`. Returns `None` if the host stores nothing and will receive
     /// nothing, which includes a host that the cluster does not know.
     pub fn of(map: &pb::ClusterMapReply, host: &str) -> Option<BeforeRemoval> {
         let mut problems = Vec::new();
@@ -175,8 +175,8 @@ impl Wait<'_> {
     }
 }
 
-/// Returns the ids of a host's disks: disks at the address of one of its stores, in a failure domain with its
-/// name, or at another port of an IP address that only this host has.
+/// Returns the ids of a host's disks: disks at the address of one of its metadata daemons, in a failure
+/// domain with its name, or at another port of an IP address that only this host has.
 fn disks_of(map: &pb::ClusterMapReply, host: &str) -> Vec<u64> {
     let stores = |here: bool| map.stores.iter().filter(move |store| (store.host == host) == here);
     let ip = |address: &str| {

@@ -63,8 +63,8 @@ fn stop_awaiting_leaders(map: &mut pb::ClusterMapReply) {
     }
 }
 
-/// Returns whether the cluster itself is healthy and complete. Exports depend on an external bucket, and
-/// backups may too, so waits ignore both.
+/// Returns whether the cluster itself is healthy and every group has all its replicas. Exports depend on an
+/// external bucket, and backups may too, so waiting for health ignores both.
 fn is_ready(map: &pb::ClusterMapReply) -> bool {
     use Kind::{BackupIncomplete, BackupLate, BackupOverdue, DirectoryLost, DrillFailed, ExportBehind};
     let is_left_out = |kind| {
@@ -97,7 +97,7 @@ async fn check_readiness(client: &Client) -> Result<(pb::ClusterMapReply, bool)>
         if is_ready(map) {
             return safety::is_current(map, Time(first.now)).then(|| (map.clone(), true));
         }
-        // The registry's leader may have changed since the first map.
+        // The registry's leader may have changed since the first cluster map was fetched.
         if map.listening || awaits_leaders(map) {
             return None;
         }
@@ -128,8 +128,8 @@ impl Wait<'_> {
         let mut since = None;
         let well = self.until(|map| {
             if !map.listening && is_ready(map) {
-                // Wait until the counts include the files that were written before the cluster became
-                // healthy.
+                // Wait until the shards' span counts include the files that were written before the cluster
+                // became healthy.
                 let is_current = safety::is_current(map, *since.get_or_insert(Time(map.now)));
                 return if is_current { Break(map.clone()) } else { Continue(String::new()) };
             }

@@ -1,4 +1,4 @@
-//! Changes the replicas and leaders of groups, and waits until that is done.
+//! Changes the replicas and leaders of replication groups, and waits until that is done.
 
 use std::ops::ControlFlow::{Break, Continue};
 
@@ -62,13 +62,13 @@ impl ReplicaChange<'_> {
                 }
                 goal.wanted.retain(|&store| store != old);
                 goal.wanted.push(new);
-                // The replacement of the preferred leader becomes the preferred leader.
+                // If the preferred leader's replica is moved, the new replica becomes the preferred leader.
                 goal.leader = (place.preferred == old.0).then_some(new);
             }
             ReplicaChange::Lead(host) => {
                 goal.leader = Some(replica_on(view, place, group, host)?);
-                // Do not name the voters from this map, because that would undo a repair or a move that has
-                // begun since.
+                // Leave the list of voters out of the request, because sending the voters from this cluster
+                // map would undo a repair or a move that has begun since.
                 goal.wanted.clear();
             }
         }
@@ -76,8 +76,8 @@ impl ReplicaChange<'_> {
     }
 }
 
-/// Returns the store on `host` that can hold `group`: the live store, else the most recently registered
-/// store.
+/// Returns the metadata store on `host` that can hold a replica of `group`: the live store, else the most
+/// recently registered store.
 fn store_on(view: &View<'_>, host: &str, group: GroupId) -> Result<StoreId> {
     let on_host = || view.map.stores.iter().filter(|store| store.host == host);
     if on_host().next().is_none() {
@@ -89,7 +89,8 @@ fn store_on(view: &View<'_>, host: &str, group: GroupId) -> Result<StoreId> {
     best.map(|store| StoreId(store.id)).ok_or_else(|| Error::NoStore { host: host.to_owned(), group })
 }
 
-/// Returns the store on `host` that has a replica of the group. This may be an older store of the host.
+/// Returns the metadata store on `host` that has a replica of the group. This may be an older store of the
+/// host.
 fn replica_on(view: &View<'_>, place: &pb::GroupPlace, group: GroupId, host: &str) -> Result<StoreId> {
     let on_host = |store: &&u64| view.store(**store).is_some_and(|store| store.host == host);
     if let Some(&store) = wanted(place).iter().find(on_host) {
@@ -99,8 +100,8 @@ fn replica_on(view: &View<'_>, place: &pb::GroupPlace, group: GroupId, host: &st
     Err(Error::NoReplica { group, host: host.to_owned(), hosts: view.hosts(wanted(place)) })
 }
 
-/// Number of consecutive maps that must show a different goal before the goal counts as overruled. One map is
-/// not enough, because it may be older than the request.
+/// Number of consecutive cluster maps that must show other wanted replicas or another leader before a
+/// requested change counts as overruled. One map is not enough, because it may be older than the request.
 const OVERRULED_POLLS: u32 = 5;
 
 /// The requested replicas and leader of a group.
@@ -136,15 +137,16 @@ impl Goal {
     }
 }
 
-/// Progress towards a `Goal`.
+/// Progress towards the requested replicas and leader of a group (a `Goal`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum GoalState {
-    /// The goal is not reached yet. `overruled` counts the consecutive maps in which the registry has wanted
-    /// something else.
+    /// The group does not have the requested replicas and leader yet. `overruled` counts the consecutive
+    /// cluster maps in which the registry has wanted different ones.
     Open {
         overruled: u32,
     },
-    /// The goal was reached. Later changes by the cluster itself do not matter.
+    /// The group has reached the requested replicas and leader. Later changes by the cluster itself do not
+    /// matter.
     Reached,
     Overruled,
 }
@@ -167,7 +169,8 @@ impl Goal {
 }
 
 impl Wait<'_> {
-    /// Waits until every goal is reached, or changed by something else ([`Error::Overruled`]).
+    /// Waits until every group has its requested replicas and leader, or something else has changed that
+    /// request ([`Error::Overruled`]).
     pub async fn until_reached(self, goals: &[Goal]) -> Result<()> {
         let mut stages = vec![GoalState::Open { overruled: 0 }; goals.len()];
         let overruled = self.until(|map| {

@@ -100,8 +100,8 @@ pub fn cost_of_losses(map: &ClusterMapReply, losses: Option<u32>) -> Option<Stri
         .then(|| format!("Files would survive the loss of {}, and {}.", effect.survived(), effect.cost()))
 }
 
-/// Returns a warning if there are too few drives for this number of losses, so that part of its cost comes
-/// later.
+/// Returns a warning if there are too few drives to survive this number of drive losses, so that part of the
+/// space cost only arises once drives are added.
 pub fn later_cost_of_losses(map: &ClusterMapReply, losses: u32) -> Option<String> {
     (losses > LossesEffect::of(map, Some(losses)).after.parity).then(|| {
         format!(

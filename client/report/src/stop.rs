@@ -32,7 +32,8 @@ impl Wait<'_> {
         let mut check = StopCheck::new(host);
         let judge = |map: &pb::ClusterMapReply| match check.step(map) {
             None => Break(()),
-            // Show no progress for this state, which occurs on every call and ends quickly.
+            // Print no progress while waiting for fresh span counts, because that happens on every call and
+            // ends quickly.
             Some(Obstacle::Counting) if map.spans.as_ref().is_some_and(|spans| spans.shards_unknown == 0) => {
                 Continue(String::new())
             }

@@ -54,7 +54,8 @@ impl<'a> Wait<'a> {
     /// Waits until the janitor has finished a job, and returns its last state.
     pub async fn until_done(self, mut job: pb::Job) -> Result<pb::Job> {
         let judge = |map: &pb::ClusterMapReply| {
-            // The job was cancelled, or is done and was dropped from a long list.
+            // A job that is missing from the cluster map was cancelled, or is done and was dropped from a
+            // long job list.
             let Some(now) = map.jobs.iter().find(|now| now.id == job.id) else { return Break(()) };
             job = now.clone();
             let progress = now.progress.clone().unwrap_or_default();

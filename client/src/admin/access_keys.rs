@@ -81,7 +81,8 @@ pub struct OpenAccessKey {
     pass: pb::Pass,
 }
 
-/// An open cluster does not check passes, so the gateway must check permissions with these methods.
+/// An open cluster does not check access tokens (passes), so the gateway must check permissions with these
+/// methods.
 impl OpenAccessKey {
     pub fn may_read(&self) -> bool {
         !self.grants.is_empty()
@@ -92,7 +93,7 @@ impl OpenAccessKey {
     }
 }
 
-/// Omits the secret and the pass from the output.
+/// Omits the secret and the access token (pass) from the output.
 impl fmt::Debug for OpenAccessKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("OpenAccessKey")
@@ -125,7 +126,7 @@ impl Client {
         };
         let added = self.shared.ask_registry(pb::AddAccessKey { key: Some(key) }).await?;
         let key = added.key.unwrap_or_default();
-        // A registry of 0.3.0 ignores the field.
+        // A registry running 0.3.0 ignores the `umask` field.
         if key.umask != new.umask {
             self.remove_access_key(&key.id).await?;
             return Err(ClientError::refused(
@@ -166,8 +167,8 @@ impl Client {
         }))
     }
 
-    /// Returns a new client that acts as the user of a key. The new client renews its passes through this
-    /// client.
+    /// Returns a new client that acts as the user of an access key. The new client renews its access tokens
+    /// (passes) through this client.
     #[doc(hidden)]
     pub fn connect_with_key<'a>(&'a self, key: &'a OpenAccessKey) -> BoxFuture<'a, Result<Client>> {
         Box::pin(async move {
@@ -183,7 +184,8 @@ impl Client {
         })
     }
 
-    /// Makes a client from [`connect_with_key`](Self::connect_with_key) use the new pass of its reopened key.
+    /// Makes a client from [`connect_with_key`](Self::connect_with_key) use the new access token (pass) that
+    /// came with fetching its access key again.
     #[doc(hidden)]
     pub fn renew_pass(&self, key: &OpenAccessKey) {
         self.shared.take_pass(&key.pass);

@@ -153,14 +153,15 @@ async fn send(shared: &Arc<ClientShared>, timeout: Duration) {
     }
 }
 
-/// Begins the next period, and returns the report of the last one. `None` if the client was idle, or does not
-/// report.
+/// Begins the next reporting period, and returns the activity report for the period that ended. `None` if the
+/// client was idle, or does not report.
 fn end_period(shared: &ClientShared) -> Option<pb::ReportActivity> {
     let mut reporter = shared.reporter.lock();
     let reporter = reporter.as_mut()?;
     let now = shared.counters.activity();
     let before = std::mem::replace(&mut reporter.before, now.clone());
-    // A report is listed for a whole period, even if the program ran for less.
+    // The registry lists each report for a whole period, so count at least one period even if the program ran
+    // for less.
     let period = std::mem::replace(&mut reporter.began, Instant::now()).elapsed().max(ACTIVITY_PERIOD);
     if now == before {
         return None;

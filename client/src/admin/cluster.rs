@@ -15,8 +15,8 @@ const EDEN_PAGE: u32 = 1000;
 
 /// # Administration: hosts, disks and jobs
 impl Client {
-    /// Fetches the current cluster map from shuckle (the registry). The map lists the groups that each host
-    /// serves and the state of each disk.
+    /// Fetches the current cluster map from shuckle (the registry). The map lists the replication groups that
+    /// each host serves and the state of each disk.
     pub async fn cluster_map(&self) -> Result<pb::ClusterMapReply> {
         let map = self.shared.fetch_map(self.shared.options.timeout).await?;
         self.shared.learn(&map);

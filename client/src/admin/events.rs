@@ -132,9 +132,9 @@ impl Client {
         self.shared.ask_registry(note).await.map(drop)
     }
 
-    /// Records a change to a shard in the audit log, unless the shard has already recorded it. From level 4
-    /// on, shards record the changes made by logins in a closed cluster. Errors are ignored, because the
-    /// change has been made even if the log entry is lost.
+    /// Records a change to a shard in the audit log, unless the shard has already recorded it. From feature
+    /// level 4 on, shards record the changes made by logins in a closed cluster. Errors are ignored, because
+    /// the change has been made even if the log entry is lost.
     #[doc(hidden)]
     pub async fn note_unless_recorded(&self, operation: &str, object: &str) {
         let is_recorded =

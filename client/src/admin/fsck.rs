@@ -4,16 +4,16 @@
 //! here ([`survey`]): that each directory has a name in its owner (parent) and in no other directory
 //! ([`names`]), that its chain of owners leads to the root, and that the transactions holding locks are still
 //! running. A cluster may have billions of directories, so they are not kept in memory. The only thing that
-//! fsck repairs is [`loans`].
+//! fsck repairs is the references between files that share data ([`loans`]).
 //!
 //! A tree that changes during the scan appears inconsistent in places. Each suspected problem is therefore
 //! rechecked until it disappears, or has lasted longer than any operation could explain.
 //!
 //! Failing every recheck is not enough: two directories that are constantly exchanged are often caught
-//! between their parents. A suspicion is only reported if history shows that it held without interruption
-//! from the first check to the last. The names must be the same as in the first check, and their creation
-//! times distinguish them from other names at the same place. A directory only counts as having no name if
-//! its owner had no name for it at any instant since fsck began.
+//! between their parents. A suspected problem is only reported if history shows that it existed without
+//! interruption from the first check to the last. The names must be the same as in the first check, and their
+//! creation times distinguish them from other names at the same place. A directory only counts as having no
+//! name if its owner had no name for it at any instant since fsck began.
 
 pub(crate) mod loans;
 mod names;
@@ -42,9 +42,9 @@ use crate::types::{FsckFinding, FsckProgress, FsckReport, ListOptions};
 const DIRECTORIES_IN_FLIGHT: usize = 16;
 /// Maximum number of findings to keep. More findings than this point to one common cause.
 const FINDINGS_MAX: usize = 10_000;
-/// Pauses between the checks of a suspicion, in milliseconds. The suspicion must hold at every check. A
-/// transaction step is retried after 5 seconds without a reply, so the pauses add up to more than any
-/// operation takes while every shard has a leader.
+/// Pauses between the checks of a suspected inconsistency, in milliseconds. It is only reported if every
+/// check finds it. A transaction step is retried after 5 seconds without a reply, so the pauses add up to
+/// more than any operation takes while every shard has a leader.
 const PAUSES_MS: [u64; 6] = [0, 300, 700, 2000, 4000, 6000];
 /// Maximum number of ancestors of suspicious directories that are cached as already checked.
 const SETTLED_MAX: usize = 1 << 20;
@@ -57,18 +57,19 @@ struct DirectoryEdge {
     created_at: Time,
 }
 
-/// Whether a directory's owner has a name for it.
+/// Whether a directory's recorded parent (owner) has an entry that points to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum NameInOwner {
-    /// The owner has a name that has pointed to the directory since this time.
+    /// The parent (owner) has an entry that has pointed to the directory since this time.
     Since(Time),
-    /// The owner had a name that was removed after fsck began, so the directory is being moved or deleted.
+    /// The parent (owner) had an entry for the directory that was removed after fsck began, so the directory
+    /// is being moved or deleted.
     Before,
     Never,
 }
 
-/// The path from a directory up into a loop: each owner, with the creation time of its entry for the
-/// directory below.
+/// The path from a directory up into a loop of parents: each parent, with the creation time of its entry for
+/// the directory below.
 type Chain = Vec<(InodeId, Time)>;
 
 /// A suspected inconsistency, which is rechecked before it is reported.
@@ -84,12 +85,12 @@ enum Suspicion {
 
 /// # Administration: fsck
 impl Client {
-    /// Checks every shard's invariants, and then the directory tree. Finds directories whose owner differs
-    /// from the directory that contains them, directories that have no name, and locks held by transactions
-    /// that have ended. The cluster may be in use.
+    /// Checks every shard's invariants, and then the directory tree. Finds directories whose recorded parent
+    /// (owner) differs from the directory that contains them, directories that have no name, and locks held
+    /// by transactions that have ended. The cluster may be in use.
     ///
-    /// If the caller's role allows, also restores missing loans of shared contents, and releases the loans
-    /// that no file needs.
+    /// If the caller's role allows, also restores missing references between files that share contents
+    /// (loans), and releases the references that no file needs.
     pub async fn fsck(&self, progress: impl FnMut(FsckProgress) + Send) -> Result<FsckReport> {
         Ok(self.fsck_with_loans(progress).await?.0)
     }
@@ -129,7 +130,7 @@ impl Client {
                         suspicions.extend(self.suspect(of_names).await?);
                     }
                     // There are too many inconsistencies or concurrent changes for one pass, so split the
-                    // edges into parts and check each part in its own pass.
+                    // directory entries into subsets and check each subset in its own pass.
                     None => shares.extend(share.split()),
                 }
                 let (held, more) = self.confirm_suspicions(suspicions, began).await?;
@@ -144,9 +145,9 @@ impl Client {
                 Suspicion::Orphan(id) | Suspicion::Loop(id, _) => lost.insert(*id),
                 _ => true,
             });
-            // Directories below a lost directory were counted as reachable, because their owners lead up to
-            // the root, so count again. If that pass fails, the counts stay too high, but the findings are
-            // kept.
+            // Directories below an orphaned directory were counted as reachable, because their recorded
+            // parents lead up to the root, so count again. If that pass fails, the counts stay too high, but
+            // the findings are kept.
             if stays.iter().any(|suspicion| matches!(suspicion, Suspicion::Orphan(_)))
                 && let Ok(survey) = self.survey(Share::ALL, &lost, progress).await
             {
@@ -175,8 +176,8 @@ impl Client {
         Ok(metadata.and_then(|metadata| metadata.parent).filter(|parent| !parent.is_null()))
     }
 
-    /// Returns whether `edge` still points to `child`, and has not been replaced in the meantime. An edge
-    /// that stays locked is assumed to be unchanged.
+    /// Returns whether the directory entry `edge` still points to `child`, and has not been replaced in the
+    /// meantime. An entry that stays locked is assumed to be unchanged.
     async fn leads_to(&self, edge: &DirectoryEdge, child: InodeId) -> Result<bool> {
         let path = ParsedPath { names: vec![edge.name.clone()] };
         let what = edge.directory.to_string();
@@ -188,8 +189,8 @@ impl Client {
         }
     }
 
-    /// Rechecks the suspicions after each pause. Returns the suspicions that held every time, and the number
-    /// that were dropped for exceeding `FINDINGS_MAX`.
+    /// Rechecks the suspected inconsistencies after each pause. Returns those that every check confirmed, and
+    /// the number that were dropped for exceeding `FINDINGS_MAX`.
     async fn confirm_suspicions(
         &self,
         mut suspicions: Vec<Suspicion>,
@@ -225,16 +226,16 @@ impl Client {
         };
         let now = self.check_ancestors(id, began, settled).await?;
         Ok(now.filter(|now| match (&suspicion, now) {
-            // If each name in the loop is present at two checks, then all of them existed at the same
-            // instant.
+            // If each directory entry in the loop of parents is present at two checks, then all of them
+            // existed at the same instant.
             (Suspicion::Loop(_, before), Suspicion::Loop(_, now)) => before == now,
             _ => true,
         }))
     }
 
-    /// Follows the owners of an unreachable directory until they reach the root, end, or form a loop.
-    /// Directories that are passed without a finding are added to `settled`, where the other checks of this
-    /// round stop. Otherwise each check would climb the whole of a deep tree.
+    /// Follows the recorded parents (owners) of an unreachable directory until they reach the root, end, or
+    /// form a loop. Directories that are passed without a finding are added to `settled`, so that the other
+    /// checks of this round can stop there. Otherwise each check would climb the whole of a deep tree.
     async fn check_ancestors(
         &self,
         id: InodeId,
@@ -253,14 +254,14 @@ impl Client {
             match self.named(at, owner, began).await {
                 Ok(NameInOwner::Since(created_at)) => chain.push((owner, created_at)),
                 Ok(NameInOwner::Before) => break,
-                // Report only the top directory of a lost tree.
+                // Report only the top directory of an orphaned tree.
                 Ok(NameInOwner::Never) if at == id => return Ok(Some(Suspicion::Orphan(id))),
                 Ok(NameInOwner::Never) => {
                     seen.remove(&at);
                     break;
                 }
-                // The owner may still have a name for the directory. The failure to list the owner is a
-                // separate finding.
+                // The parent may still have an entry for the directory. The failure to list the parent is
+                // reported as a separate finding.
                 Err(error) if is_item_error(&error) => break,
                 Err(error) => return Err(error),
             }
@@ -274,16 +275,18 @@ impl Client {
         Ok(None)
     }
 
-    /// Returns whether a name in `owner` points to the directory, or has done so since fsck began.
+    /// Returns whether an entry in the recorded parent `owner` points to the directory, or has done so since
+    /// fsck began.
     ///
-    /// A moved directory gets its new name before its new owner, and an exchange removes the old name at the
-    /// same instant. In between, the recorded owner no longer has a name for the directory.
+    /// A moved directory gets its new name before its recorded parent is updated, and an exchange removes the
+    /// old name at the same instant. In between, the recorded parent no longer has an entry for the
+    /// directory.
     async fn named(&self, id: InodeId, owner: InodeId, began: Time) -> Result<NameInOwner> {
         let living = ListOptions::default();
         let dead = ListOptions { dead: true, since: began, ..ListOptions::default() };
         for options in [living, dead] {
             let listing = crate::Listing::new(self, owner, options, owner.to_string().into());
-            // An owner that was removed still has its dead entries.
+            // A parent directory that was removed still has its deleted entries.
             if let Some(entry) = listing.with_locked_names().entry_of(id).await? {
                 return Ok(entry
                     .died_at
@@ -306,7 +309,7 @@ impl Client {
             },
             Suspicion::NotListed(id, _) => match self.list_whole(*id, drop).await {
                 Ok(()) => Ok(false),
-                // A directory that has been removed in the meantime has no owner.
+                // A directory that has been removed in the meantime has no parent (owner).
                 Err(error) if is_item_error(&error) => Ok(!matches!(self.owner_of(*id).await, Ok(None))),
                 Err(error) => Err(error),
             },
@@ -320,7 +323,8 @@ impl Client {
 
     async fn is_locked(&self, shard: ShardId, lock: &pb::HeldLock) -> Result<bool> {
         if lock.name.is_empty() || lock.died_at != 0 {
-            // Only the shard's check reports locks on a directory or on a dead name.
+            // Only the shard's consistency check reports locks on a directory or on a deleted entry, so page
+            // through that check.
             let mut cursor = Bytes::new();
             loop {
                 let page = self.check_page(shard, &cursor).await?;

@@ -30,8 +30,8 @@ pub struct Grant {
     /// longer than 1,024 bytes.
     pub path: Vec<u8>,
     pub role: UserRole,
-    /// Whether the janitor has marked and checked the whole tree. Until then, the user is denied access to
-    /// the parts that the janitor has not reached.
+    /// Whether the janitor has marked the whole tree as an access area, and checked it. Until then, the user
+    /// is denied access to the parts that the janitor has not reached.
     pub is_ready: bool,
     /// A human-readable description of the files that share contents with files outside the directory, and
     /// that the janitor could not rewrite.
@@ -71,8 +71,8 @@ impl fmt::Display for WiderRight {
 /// # Administration: grants
 impl Client {
     /// Gives a user a role in a directory, or changes that role. Repeating a grant makes the janitor mark the
-    /// tree again. `group:NAME` names a group, in this and all other grant methods. The cluster must be
-    /// closed. Requires an admin of the cluster or of the directory.
+    /// tree as an access area again. `group:NAME` names a group, in this and all other grant methods. The
+    /// cluster must be closed. Requires an admin of the cluster or of the directory.
     pub async fn grant(&self, user: &str, path: impl AsRef<[u8]>, role: UserRole) -> Result<Grant> {
         let directory = self.directory(&path).await?.inode();
         let path = stored_path(path.as_ref());
@@ -194,8 +194,8 @@ impl Client {
         Ok(self.shared.ask_registry(pb::ListAreas {}).await?.areas)
     }
 
-    /// Reports that an area has been marked or cleared, as the state `done` requested. Requires the cluster
-    /// secret.
+    /// Reports that the janitor has finished marking a tree as an access area, or clearing those marks, as
+    /// the area's state `done` requested. Requires the cluster secret.
     #[doc(hidden)]
     pub async fn finish_area(&self, number: u64, done: pb::AreaState) -> Result<()> {
         self.shared

@@ -18,7 +18,7 @@ use crate::types::Options;
 pub struct Invitation {
     /// The registry's addresses, as `host:port`.
     pub addresses: Vec<String>,
-    /// Identifies the cluster's authority, like [`Login::authority`](crate::Login::authority).
+    /// Identifies the cluster's certificate authority, like [`Login::authority`](crate::Login::authority).
     pub authority: [u8; 32],
     pub(crate) number: [u8; 32],
 }

@@ -1,4 +1,5 @@
-//! Reads and changes which stores replicate each group, and waits for such changes to take effect.
+//! Reads and changes which metadata stores have the replicas of each replication group, and waits for such
+//! changes to take effect.
 
 use std::time::{Duration, Instant};
 
@@ -16,7 +17,7 @@ const SILENCE_MIN: Duration = Duration::from_secs(2);
 
 /// # Administration: replicas
 impl Client {
-    /// Sets the stores that should be voters in `group`, and the preferred leader (`None` leaves it
+    /// Sets the metadata stores that should be voters in `group`, and the preferred leader (`None` leaves it
     /// unchanged). The group's leader applies the change step by step, and [`Client::wait_for`] can wait for
     /// it. `force` allows the change even if too few replicas would be left to be safe. Requires
     /// [`crate::Options::secret`].

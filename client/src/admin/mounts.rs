@@ -8,7 +8,8 @@ use eggs_proto::{InodeId, Time, pb};
 use crate::Client;
 use crate::error::Result;
 
-/// How long to try to send a report. The next one follows soon, and nothing depends on a single report.
+/// How long to try to send a mount's status report. The next report follows soon, and nothing depends on a
+/// single one.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The state of a mount, as reported by its process. A mount makes a directory of the cluster available to a

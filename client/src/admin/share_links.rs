@@ -116,7 +116,8 @@ impl Client {
         } else {
             (found.directory, path.rsplit(|&byte| byte == b'/').next().unwrap_or_default())
         };
-        // Otherwise the link would expose anything that its creator is later granted in this directory.
+        // Require read access to the whole directory, because otherwise the link would expose anything that
+        // its creator is later granted in it.
         if !self.reads_all_of(directory).await? {
             let reason = "permission denied: you may read only a part of it; share the directories that you were granted";
             return Err(ClientError::refused(
@@ -204,7 +205,8 @@ impl Internal<'_> {
 /// Hashes a token together with its password. The password acts as a part of the token that is not in the
 /// URL, so even a registry without password support cannot open the link without it.
 fn token_hash(token: &str, password: &str) -> Bytes {
-    // A token taken from a URL cannot contain a slash.
+    // A slash separates token and password unambiguously, because a token taken from a URL cannot contain
+    // one.
     let whole = if password.is_empty() { token.to_owned() } else { format!("{token}/{password}") };
     Bytes::copy_from_slice(blake3::hash(whole.as_bytes()).as_bytes())
 }

@@ -332,8 +332,8 @@ impl Client {
         only_reads() && (!self.shared.has_new_rights(shown).await || only_reads())
     }
 
-    /// Returns whether this client has only read access to one inode, for a user who may write in some areas
-    /// and only read in others. Returns false if in doubt.
+    /// Returns whether this client has only read access to one inode, for a user who may write in some trees
+    /// (access areas) and only read in others. Returns false if that cannot be determined.
     #[doc(hidden)]
     pub async fn may_only_read_in(&self, inode: InodeId) -> bool {
         let shown = self.shared.shown();

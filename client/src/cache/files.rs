@@ -21,7 +21,8 @@ use rustix::io::retry_on_intr;
 use super::CacheUsage;
 use super::ledger::{self, Ledger};
 
-/// Maximum number of bytes that a program writes before it reads the ledger again (CA-3).
+/// Maximum number of bytes that a program writes to the cache before it rereads the cache's shared usage
+/// record (the ledger) (CA-3).
 pub(super) const STEP_BYTES: usize = 4 << 20;
 /// Minimum disk space that a file occupies.
 pub(super) const PAGE_BYTES: u32 = 4096;
@@ -35,7 +36,8 @@ pub(super) struct CacheDirectory {
     root: PathBuf,
     /// Whether a cache that is missing is created.
     creates: bool,
-    /// The ledger as it was last read. Its settings are restored if the ledger file is damaged or removed.
+    /// The cache's settings and usage record (ledger) as last read. These settings are restored if the ledger
+    /// file is damaged or removed.
     last: Mutex<Ledger>,
 }
 
@@ -63,7 +65,8 @@ impl CacheDirectory {
             }
             found => found?,
         };
-        // A CRC detects corruption but not forgery, so only this user may be able to write the files.
+        // A CRC detects corruption but not forgery, so reject a cache directory that other users can write
+        // to.
         if root.uid() != rustix::process::geteuid().as_raw() || root.mode() & 0o022 != 0 {
             return Err(io::Error::new(ErrorKind::PermissionDenied, "other users can write to it"));
         }
@@ -76,7 +79,8 @@ impl CacheDirectory {
         self.change_ledger(|_| ())
     }
 
-    /// Applies `change` to the ledger under its lock, and returns the updated ledger.
+    /// Applies `change` to the cache's settings and usage record (ledger) under its lock, and returns the
+    /// updated record.
     pub fn change_ledger(&self, change: impl FnOnce(&mut Ledger)) -> io::Result<Ledger> {
         let (file, mut bytes) = (self.lock("ledger")?, Vec::with_capacity(ledger::BYTES));
         (&file).take(ledger::BYTES as u64).read_to_end(&mut bytes)?;
@@ -161,8 +165,8 @@ pub(super) fn path(folder: &Path, block: BlockId) -> PathBuf {
     folder.join(format!("{:02x}/{:016x}", crc32fast::hash(&block.0.to_le_bytes()) >> 24, block.0))
 }
 
-/// Reads a range within these cells, or returns `None` if the file does not contain it. A hit is recorded as
-/// a use at `now`.
+/// Reads a range within `cells` from a cache file, or returns `None` if the file does not contain it. A hit
+/// is recorded as a use of the file at `now`.
 pub(super) fn read(
     path: &Path,
     cells: &Cells,

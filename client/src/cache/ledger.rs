@@ -22,7 +22,7 @@ pub(super) struct Ledger {
     pub used: u64,
     /// When the files were last counted, or the Unix epoch if they never were.
     pub pruned_at: SystemTime,
-    /// The last use of the most recently used file that was evicted.
+    /// When the most recently used of the evicted files was last used.
     pub evicted_to: SystemTime,
 }
 
@@ -50,8 +50,8 @@ impl Ledger {
         self.pruned_at != UNIX_EPOCH
     }
 
-    /// Returns whether the cache is being scanned: it is nearly full, and has had to evict recently used
-    /// contents.
+    /// Returns whether a scan of more data than fits is passing through the cache: the cache is nearly full,
+    /// and has had to evict recently used contents.
     pub fn is_scanned(&self, capacity: u64) -> bool {
         self.used > capacity - capacity / 8 && self.evicted_to.elapsed().is_ok_and(|age| age < SCAN_WITHIN)
     }

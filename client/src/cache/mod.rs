@@ -38,8 +38,8 @@ const WAITING_BYTES_MAX: usize = 128 << 20;
 const LATE_AFTER: Duration = Duration::from_millis(100);
 /// How long a closing client waits for its pending contents to be written.
 const FLUSH_WITHIN: Duration = Duration::from_secs(2);
-/// How long the in-memory copy of the ledger is trusted. Changes by other programs are noticed after this
-/// time.
+/// How long the in-memory copy of the cache's settings and usage (the ledger) is trusted. Changes by other
+/// programs are noticed after this time.
 const LEDGER_TRUSTED_FOR: Duration = Duration::from_secs(5);
 
 /// A local directory that caches the contents that clients read from or write to slow disks
@@ -86,10 +86,10 @@ struct CacheInner {
     readers: Threads,
     writer: Threads,
     waiting: Arc<Semaphore>,
-    /// When the ledger was last read, the usage at that time (`None` if there is no cache), and whether the
-    /// cache was being scanned.
+    /// When the cache's ledger file was last read, the usage at that time (`None` if there is no cache), and
+    /// whether a large scan was evicting recently used contents.
     seen: Mutex<Option<(Instant, Option<CacheUsage>, bool)>>,
-    /// Alive while a late lookup is still running.
+    /// A weak reference that can be upgraded as long as an overdue cache lookup is still running.
     late: Mutex<Weak<()>>,
     has_warned: AtomicBool,
     late_lookups: MetricCounter,
@@ -104,8 +104,8 @@ struct CacheInner {
 pub(crate) struct Partition {
     pub cache: Cache,
     folder: Arc<Path>,
-    /// Whether all contents are admitted, even during a scan. Set if everything that was read must stay
-    /// available while the cluster is unreachable.
+    /// Whether all contents are cached, even while a large scan is evicting recently used contents. Set if
+    /// everything that was read must stay available while the cluster is unreachable.
     pub takes_all: Arc<AtomicBool>,
 }
 
@@ -253,7 +253,8 @@ impl CacheInner {
         result.ok()
     }
 
-    /// Returns the usage and whether the cache is being scanned, if the ledger was read recently enough.
+    /// Returns the cache's usage and whether a large scan is evicting recently used contents, if the ledger
+    /// file was read recently enough.
     fn recent_usage(&self) -> Option<(Option<CacheUsage>, bool)> {
         let (at, usage, is_scanned) = (*self.seen.lock())?;
         (at.elapsed() < LEDGER_TRUSTED_FOR).then_some((usage, is_scanned))
@@ -374,7 +375,8 @@ impl Partition {
         }));
     }
 
-    /// Adds whole cells, even during a scan, and waits until they are written.
+    /// Adds whole cells to the cache, even while a large scan is evicting recently used contents, and waits
+    /// until they are written.
     pub async fn store(&self, span: SpanFile, offset: u32, bytes: Bytes) -> io::Result<()> {
         let inner = Arc::clone(&self.cache.0);
         let path = self.path(span.block);

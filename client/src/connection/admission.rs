@@ -1,12 +1,13 @@
 //! Authenticates a client to a closed cluster, and keeps its credentials valid.
 //!
 //! A client with the cluster secret proves that it has the secret as soon as it learns that the cluster is
-//! closed. A client with a login gets passes (access tokens) from the registry. A pass expires after four of
-//! the registry's epochs, so the client requests a new pass after one epoch, and whenever its pass is
-//! rejected. While the registry is offline, the epoch does not advance and the old pass stays valid (WI-10).
+//! closed. A client with a login gets access tokens (passes) from the registry. A token expires after four of
+//! the registry's epochs, so the client requests a new token after one epoch, and whenever its token is
+//! rejected. While the registry is offline, the epoch does not advance and the old token stays valid (WI-10).
 //!
-//! A client with a login presents a pass from its first request on, using an invalid pass until it has a real
-//! one. A closed cluster therefore never mistakes it for the local user who runs the cluster (WI-13).
+//! A client with a login presents a token from its first request on, using an invalid token until it has a
+//! real one. A closed cluster therefore never mistakes the client for the local user who runs the cluster
+//! (WI-13).
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -26,12 +27,13 @@ use crate::connection::peer::DaemonConnections;
 use crate::connection::shared::ClientShared;
 use crate::error::{ClientError, Result};
 
-/// Minimum timeout for fetching a new pass, even if the rejected request is close to its deadline.
+/// Minimum timeout for fetching a new access token (pass), even if the rejected request is close to its
+/// deadline.
 const GET_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// How long a denied request waits for the registry to confirm that the user has no new grant. Longer than an
 /// election takes.
 const DENIAL_TIMEOUT: Duration = Duration::from_secs(3);
-/// Timeout for renewing a pass in the background.
+/// Timeout for renewing an access token (pass) in the background.
 const RENEW_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl ClientShared {
@@ -75,7 +77,7 @@ impl ClientShared {
         self.passes.as_ref()?.asked.lock().rights.as_ref().map(|(role, _)| *role)
     }
 
-    /// Returns whether the latest pass gives its user no write access anywhere.
+    /// Returns whether the latest access token (pass) gives its user no write access anywhere.
     pub fn only_reads(&self) -> bool {
         let writes = |role| matches!(role, pb::UserRole::Writer | pb::UserRole::Admin);
         let only_reads = |(role, grants): &(_, Vec<pb::Grant>)| {
@@ -88,13 +90,14 @@ impl ClientShared {
         self.passes.as_ref()?.asked.lock().rights.clone()
     }
 
-    /// Returns a counter that changes whenever a new pass has a different role, grants or ways (ancestors of
-    /// areas).
+    /// Returns a counter that changes whenever a new access token (pass) has a different role, different
+    /// grants, or different ancestors of the granted directories (ways).
     pub fn rights_since(&self) -> u64 {
         self.passes.as_ref().map_or(0, |passes| passes.asked.lock().rights_since)
     }
 
-    /// Returns the ancestor directories of the areas in the latest pass.
+    /// Returns the ancestor directories of the trees (access areas) that the latest access token grants
+    /// access to.
     pub fn ways(&self) -> Vec<u64> {
         self.passes.as_ref().map(|passes| passes.asked.lock().ways.clone()).unwrap_or_default()
     }
@@ -103,14 +106,15 @@ impl ClientShared {
         self.passes.as_ref()?.asked.lock().owner
     }
 
-    /// Returns whether the latest pass lets its user write to an inode that belongs to these areas.
+    /// Returns whether the latest access token (pass) lets its user write to an inode that belongs to these
+    /// access areas.
     pub fn writes_in(&self, areas: &[u64]) -> bool {
         self.rights().is_none_or(|(role, grants)| {
             Role::of_user(role) >= Some(Role::Writer) || granted(&grants, areas) >= Role::Writer
         })
     }
 
-    /// Returns whether the latest pass may give its user read-only access to some directory.
+    /// Returns whether the latest access token (pass) may give its user read-only access to some directory.
     pub fn reads_more_than_it_writes(&self) -> bool {
         let reads = |(role, grants): (_, Vec<pb::Grant>)| {
             grants.iter().map(pb::Grant::role).chain([role]).any(|role| role == pb::UserRole::Reader)
@@ -143,8 +147,8 @@ impl ClientShared {
         }
     }
 
-    /// Fetches the first pass of a client with a login. A rejected login is not an error here: an open
-    /// cluster serves the client anyway, and a closed cluster rejects the next request.
+    /// Fetches the first access token (pass) of a client with a login. A rejected login is not an error here:
+    /// an open cluster serves the client anyway, and a closed cluster rejects the next request.
     pub async fn log_in(self: &Arc<Self>, timeout: Duration) -> Result<()> {
         match &self.passes {
             Some(passes) => self.get_pass(passes, timeout).await.map(drop),
@@ -152,12 +156,13 @@ impl ClientShared {
         }
     }
 
-    /// Tries to get new credentials after a port has rejected a request. `shown` is the credential counter
-    /// from before the request. Returns whether the credentials have changed since then, so that a retry may
-    /// succeed.
+    /// Tries to get new credentials after a server has rejected a request before it reached the service.
+    /// `shown` is the credential counter from before the request. Returns whether the credentials have
+    /// changed since then, so that a retry may succeed.
     pub async fn refresh_credentials(self: &Arc<Self>, shown: u64, deadline: Deadline) -> Result<bool> {
         let Some(passes) = &self.passes else {
-            // The cluster was closed a moment ago, and the map does not show that yet.
+            // The cluster began to require authentication a moment ago, and the cluster map does not show
+            // that yet.
             self.close_trust();
             return Ok(self.shown() != shown);
         };
@@ -173,7 +178,8 @@ impl ClientShared {
         }
     }
 
-    /// Requests a new pass in the background if the last request was at least an epoch ago.
+    /// Requests a new access token (pass) in the background if the last request was at least one registry
+    /// epoch ago.
     pub fn renew_pass_soon(self: &Arc<Self>) {
         let due = self.passes.as_ref().filter(|passes| passes.is_due());
         if due.is_none_or(|passes| passes.asking.try_lock().is_err()) {
@@ -193,8 +199,8 @@ impl ClientShared {
     }
 
     /// Returns whether the user's rights have changed since a service denied a request. `shown` is the
-    /// credential counter from before the request. A new grant does not invalidate passes, so the client can
-    /// only discover it by requesting a new pass.
+    /// credential counter from before the request. A new grant does not invalidate access tokens (passes), so
+    /// the client can only discover the grant by requesting a new token.
     pub async fn has_new_rights(self: &Arc<Self>, shown: u64) -> bool {
         let Some(passes) = &self.passes else { return false };
         let is_new = || passes.asked.lock().rights_since > shown;
@@ -227,7 +233,7 @@ impl ClientShared {
         }
     }
 
-    /// Uses this pass for all further requests.
+    /// Uses this access token (pass) for all further requests.
     pub fn take_pass(&self, pass: &pb::Pass) {
         if let Some((passes, trust)) = self.passes.as_ref().zip(self.trust.as_ref()) {
             let mut asked = passes.asked.lock();
@@ -252,8 +258,8 @@ impl ClientShared {
         }
     }
 
-    /// Fetches and installs a new pass. Returns false if the registry rejects the login, or the access key
-    /// was deleted.
+    /// Fetches and installs a new access token (pass). Returns false if the registry rejects the login, or
+    /// the access key was deleted.
     fn get_pass<'a>(
         self: &'a Arc<Self>,
         passes: &'a PassState,

@@ -27,7 +27,8 @@ const QUEUED_MAX: Duration = Duration::from_secs(2);
 pub(crate) struct Deadline {
     started: Instant,
     timeout: Duration,
-    /// How long the leader may hold the request, during which the lack of a reply is normal.
+    /// How long the leader may delay its reply to the request. During this time the lack of a reply is
+    /// normal.
     kept: Duration,
     /// The new time limit that starts whenever a leader throttles the client (CL-35). Zero for a hard
     /// deadline.
@@ -56,7 +57,7 @@ impl Slowed {
 }
 
 impl Deadline {
-    /// A hard deadline.
+    /// Creates a hard deadline, which is not extended when a leader throttles the client.
     pub fn new(timeout: Duration) -> Deadline {
         Deadline { started: Instant::now(), timeout, kept: Duration::ZERO, renewal: Duration::ZERO }
     }
@@ -114,7 +115,7 @@ pub(crate) async fn within<R, T>(
             let why = format!("permission denied: {}", reason(&status));
             Err(unrecoverable(ClientError::refused(Refusal::PermissionDenied, why, "cluster")))
         }
-        // The port rejected the request before it reached the service.
+        // The server's authentication layer rejected the request before it reached the service.
         Ok(Err(status)) if matches!(status.code(), Code::Unauthenticated | Code::PermissionDenied) => {
             Err(Outcome::Refused(Err(ClientError::shut_out())))
         }
@@ -181,15 +182,16 @@ impl ClientShared {
         attempt: &impl Fn(DaemonConnections, bool) -> F,
     ) -> Result<T> {
         let group = target.group();
-        // Maps come from the registry, so requests to the registry use the cached map without refreshing it.
+        // Cluster maps come from the registry, so requests to the registry use the cached map without
+        // refreshing it.
         let is_registry = group == GroupId::SHUCKLE;
         let known = if is_registry { self.cached_map() } else { self.map() };
         let map = &*known;
         let patience = if group.shard().is_some() { &self.shard_patience } else { &self.other_patience };
         let began = self.asker.now();
         let attempt = |address: Arc<str>, pass_on| {
-            // Short pings detect a frozen host quickly, but would close every connection to a host that is
-            // short of CPU.
+            // Send an overdue request over a connection that tolerates a slow host. Short ping timeouts
+            // detect a frozen host quickly, but would close every connection to a host that is short of CPU.
             let is_overdue = self.asker.now().saturating_sub(began) >= OVERDUE_AFTER;
             let choose = |peer: DaemonConnections| if is_overdue { peer.for_overdue_request() } else { peer };
             let asked = self.peer(&address).map(|peer| attempt(choose(peer), pass_on));

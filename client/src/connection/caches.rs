@@ -22,8 +22,8 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PeerSettings {
-    /// How long a peer may take to fetch a piece before the client also fetches the piece itself. The default
-    /// is 30 s.
+    /// How long a peer may take to fetch a range of data before the client also fetches that range itself.
+    /// The default is 30 s.
     pub timeout: Duration,
     /// The assumed speed of the peers in bytes per second, until it has been measured. The default is 200
     /// MB/s.
@@ -42,7 +42,7 @@ impl Default for PeerSettings {
 pub(crate) struct PeerCaches {
     pub settings: OnceLock<PeerSettings>,
     pub sources: Mutex<Sources>,
-    /// The peer group, with the time when its list was last requested.
+    /// The group of peer caches, with the time when the list of its members was last requested.
     group: OnceCell<Mutex<(Instant, Arc<PeerCacheGroup>)>>,
 }
 
@@ -83,7 +83,7 @@ impl ClientShared {
     /// Fetches the list of caches again, reusing the connections of `old` that are still valid.
     pub async fn renewed(self: &Arc<Self>, old: &PeerCacheGroup) -> Option<Arc<PeerCacheGroup>> {
         let mut listed = self.list_caches(pb::ListCaches::default(), LIST_TIMEOUT).await.ok()?;
-        // Peers only see a pass for the peer group, never a pass for the cluster (CA-4).
+        // Peers only receive an access token (pass) for the peer group, never a token for the cluster (CA-4).
         let trust = Trust::of_secret(listed.secret[..].try_into().ok()?);
         trust.close();
         let is_same_group = old.listed.secret == listed.secret;

@@ -30,12 +30,12 @@ use crate::types::ClusterSecret;
 /// Timeout for one attempt of a metadata request. The coordinator itself replies "in progress" after 10 s.
 /// Other replicas are tried while the attempt is still running.
 pub(super) const TRY_MAX: Duration = Duration::from_secs(15);
-/// How long a write is retried when no block services are available. Offline disks come back within the time
-/// after which they count as stale, but a full cluster stays full. Writers therefore wait for that time,
-/// whereas the janitor moves on to other repairs.
+/// How long a write is retried when no block services are available. This covers the time after which an
+/// offline disk counts as stale, within which such disks come back. A longer wait would not help a full
+/// cluster. The janitor does not wait, and moves on to other repairs.
 pub(crate) const NO_SPACE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a write that needs a newer level is retried. Shards support new features within seconds after the
-/// last host has been upgraded, or after the cluster was created.
+/// How long a write that needs a newer feature level is retried. Shards support new features within seconds
+/// after the last host has been upgraded, or after the cluster was created.
 pub(crate) const UPGRADE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The session and sequence number of a write. Both are zero for reads.
@@ -55,7 +55,8 @@ fn is_retryable(op: &write_op::Op, result: &pb::WriteResult, deadline: &Deadline
             let narrows = matches!(op, write_op::Op::ReplaceBlocks(op) if op.may_narrow);
             !repairs && !narrows && deadline.elapsed() < NO_SPACE_TIMEOUT
         }
-        // The shards of an upgraded cluster are raising their levels, which takes long on a busy host.
+        // The shards of an upgraded cluster are still raising their feature levels, which takes long on a
+        // busy host.
         Some(ShardError::UnsupportedVersion) => map.is_upgraded || deadline.elapsed() < UPGRADE_TIMEOUT,
         Some(code) => code.retry() == Retry::Later,
         None => false,
@@ -87,7 +88,8 @@ fn count_denied(answer: &Result<shard_reply::Result, pb::Error>) -> usize {
 }
 
 /// Returns whether a request is so large that pings and short requests should not wait behind it. Writes from
-/// a client with holds are exempt: its lease is short, so it must find a new leader quickly.
+/// a client with write delegations (holds) are exempt: that client's lease is short, so it must find a new
+/// leader quickly.
 fn is_large(op: &shard_request::Op) -> bool {
     matches!(op, shard_request::Op::Write(write) if write.token == 0 && write.encoded_len() > ENVELOPE_BYTES_MAX)
 }
@@ -125,8 +127,8 @@ impl ClientShared {
         }
     }
 
-    /// Sends a read to the shard even if this client could answer it from a hold, in order to get the tickets
-    /// that come with the reply. Returns `None` if the read is rejected.
+    /// Sends a read to the shard even if this client could answer it from a delegation (hold), in order to
+    /// get the access tickets that come with the reply. Returns `None` if the read is rejected.
     pub async fn read_past_holds<R: ShardRead>(
         self: &Arc<Self>,
         shard: ShardId,
@@ -149,7 +151,7 @@ impl ClientShared {
     }
 
     /// Runs operations on one shard in one request, and returns their results in order. Operations that fail
-    /// with a temporary error, such as a locked edge, are retried until the deadline.
+    /// with a temporary error, such as a locked directory entry, are retried until the deadline.
     pub fn shard_write<'a>(
         self: &'a Arc<Self>,
         shard: ShardId,
@@ -159,8 +161,8 @@ impl ClientShared {
     }
 
     /// Sends a write and retries its operations as needed. Every write from a caller goes through this
-    /// function. An operation is retried while another client holds its directory (HO-6), or if `repeats`
-    /// returns true.
+    /// function. An operation is retried while another client has a delegation (hold) on its directory
+    /// (HO-6), or if `repeats` returns true.
     fn write_and_repeat(
         self: &Arc<Self>,
         shard: ShardId,
@@ -169,7 +171,8 @@ impl ClientShared {
         repeats: fn(&write_op::Op, &pb::WriteResult, &Deadline, &Map) -> bool,
     ) -> BoxFuture<'_, Result<Vec<pb::WriteResult>>> {
         if !self.moves_within.lock().is_empty() {
-            // Servers give the copy made by a move the same space allowance as the parts of an upload.
+            // This client is moving files by copying them. Flag the copies as uploads, so that servers give
+            // them the same space allowance as the parts of an upload.
             for op in &mut ops {
                 if let write_op::Op::PutSmall(pb::PutSmall { is_of_upload, .. })
                 | write_op::Op::LinkEden(pb::LinkEden { is_of_upload, .. }) = op
@@ -195,9 +198,10 @@ impl ClientShared {
                 let ops = again.iter().map(|&n| ops[n].clone()).collect();
                 let answers = match self.try_write(shard, ops, deadline).await {
                     Ok(answers) => answers,
-                    // The write may still be applied, and a caller that uses a fence must know that.
+                    // The unanswered write may still be applied. Return the error, because a caller that ties
+                    // its write to a lock (a fence) must know that.
                     Err(error) if results.iter().all(is_held) => return Err(error),
-                    // The earlier rejections are more informative than "no answer".
+                    // The retry got no answer. Return the earlier rejections, which are more informative.
                     Err(_) => return Ok(results),
                 };
                 for (n, answer) in again.into_iter().zip(answers) {
@@ -231,8 +235,8 @@ impl ClientShared {
         answers
     }
 
-    /// Like [`Shared::shard_write`], but only retries operations that are blocked by a hold. Any other
-    /// rejection is returned.
+    /// Like [`Shared::shard_write`], but only retries operations that are blocked by a delegation (hold). Any
+    /// other rejection is returned.
     pub async fn shard_write_once(
         self: &Arc<Self>,
         shard: ShardId,
@@ -256,8 +260,8 @@ impl ClientShared {
         Ok(results)
     }
 
-    /// Sends a write directly, bypassing this client's holds. If `deadline` is `None`, retries until there is
-    /// a reply.
+    /// Sends a write directly to the shard, bypassing the queue of this client's write delegations (holds).
+    /// If `deadline` is `None`, retries until there is a reply.
     pub fn send_as_is(
         self: &Arc<Self>,
         shard: ShardId,
@@ -313,7 +317,7 @@ impl ClientShared {
         Box::pin(async move { Ok(calling.await?.map(|(reply, _)| reply)) })
     }
 
-    /// Like [`Shared::shard_call`], but also requests shared holds.
+    /// Like [`Shared::shard_call`], but also requests read delegations (shared holds).
     pub(super) fn shard_call_sharing<'a>(
         self: &'a Arc<Self>,
         shard: ShardId,
@@ -384,8 +388,8 @@ impl ClientShared {
         reply.map_err(|error| ClientError::from_crossdir(&error, what))
     }
 
-    /// Like [`Shared::transact`], for creating directories. `placing` is what the parent's shard reported
-    /// about their placement.
+    /// Like [`Shared::transact`], for creating directories. `placing` says where new subdirectories are
+    /// placed, as reported by the parent's shard.
     pub async fn crossdir_make<R: CrossdirRequest>(
         self: &Arc<Self>,
         request: R,
@@ -395,7 +399,8 @@ impl ClientShared {
         self.make_way_for(&op).await?;
         let _changing = self.transacting(&op);
         let mut answer = self.with_session_slot(|ids| self.crossdir_call(op.clone(), ids, placing)).await?;
-        // A directory may have been marked while the transaction ran.
+        // Retry once, because a directory may have been marked as part of an access area while the
+        // transaction ran.
         if answer.as_ref().is_err_and(|error| error.code == eggs_proto::CrossdirError::OtherArea.code()) {
             answer = self.with_session_slot(|ids| self.crossdir_call(op, ids, placing)).await?;
         }

@@ -28,7 +28,7 @@ use crate::connection::lease::{PAUSE, boot_time};
 use crate::connection::shared::ClientShared;
 use crate::error::{ClientError, Refusal, Result};
 
-/// When a client acknowledges a change in a directory that it holds.
+/// Selects when a client acknowledges a change in a directory on which it has a write delegation (hold).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum Durable {
@@ -50,7 +50,7 @@ pub struct LateFailure {
     /// inode.
     pub name: Bytes,
     pub error: ClientError,
-    /// The name under which the contents can be undeleted, if any.
+    /// The name under which the contents of the failed change can be undeleted, if any.
     pub buried_as: Option<Bytes>,
     /// The directory that contains `buried_as`. This is `directory`, or an ancestor if `directory` does not
     /// exist.
@@ -74,7 +74,7 @@ struct HoldsDriverState {
     wakes_at: Option<Duration>,
 }
 
-/// # Holding directories
+/// # Directory delegations
 impl Client {
     /// Makes this client take holds (write delegations) on directories that it changes often, and serve
     /// lookups in them from memory. Other clients that need a held directory wait until it is released, which
@@ -97,7 +97,7 @@ impl Client {
         });
     }
 
-    /// Sets the directory that receives queued contents whose own directories were removed. Call this after
+    /// Sets the fallback directory for queued files whose own directories were removed. Call this after
     /// [`Client::hold_directories`].
     #[doc(hidden)]
     pub fn set_top_of_holds(&self, top: InodeId) {
@@ -112,7 +112,7 @@ impl Client {
         holding.passed(holding.with(Holds::sync), self.shared.deadline()).await
     }
 
-    /// Waits like [`Client::sync`], and then releases all held directories.
+    /// Waits like [`Client::sync`], and then releases all write delegations on directories.
     pub async fn release_directories(&self) -> Result<()> {
         let Some(holding) = self.shared.holding() else { return Ok(()) };
         holding.with(Holds::end);
@@ -123,10 +123,11 @@ impl Client {
         Ok(())
     }
 
-    /// Returns the late failures that have not been returned before.
+    /// Returns the late failures (acknowledged changes that were then not applied) that have not been
+    /// returned before.
     ///
     /// After a failure, this client rejects removals and renames, because they might destroy the source of
-    /// the lost data. They are allowed again after this call, or after 10 s.
+    /// the lost data. Both are allowed again after this call, or after 10 s.
     pub fn late_failures(&self) -> Vec<LateFailure> {
         let failures = self.late_failures_unacknowledged();
         if !failures.is_empty() {
@@ -141,7 +142,7 @@ impl Client {
         self.shared.holding().map_or(0, |holding| holding.state.lock().holds.failure_count())
     }
 
-    /// Allows removals and renames again.
+    /// Allows removals and renames again, which this client rejects after a late failure.
     #[doc(hidden)]
     pub fn acknowledge_late_failures(&self) {
         if let Some(holding) = self.shared.holding() {
@@ -234,8 +235,8 @@ impl ClientShared {
         self.holding.get().map(|(holding, _)| &**holding)
     }
 
-    /// Returns the token that lets a request pass this client's own exclusive holds, or 0 if the client does
-    /// not use holds.
+    /// Returns the token that exempts a request from this client's own write delegations (exclusive holds),
+    /// or 0 if the client does not use them.
     pub(super) fn token_of_holds(&self) -> u64 {
         self.holding().map_or(0, |holding| holding.state.lock().holds.token())
     }
@@ -245,8 +246,8 @@ impl ClientShared {
         self.holding().is_some_and(|holding| holding.state.lock().holds.defers())
     }
 
-    /// Waits until a file has left the queue. Returns false if the file was created late under another id, so
-    /// that its shard does not recognize this id.
+    /// Waits until a file has left the queue of pending changes. Returns false if the file was created late
+    /// under another id, so that its shard does not recognize the id `file`.
     pub async fn keeps_its_id(&self, file: InodeId) -> Result<bool> {
         let Some(holding) = self.holding() else { return Ok(true) };
         let barrier = holding.with(|holds| holds.sync_shard(file.shard()));
@@ -261,7 +262,7 @@ impl ClientShared {
         }
     }
 
-    /// Reads from memory, or from the shard.
+    /// Serves a read from this client's delegations (holds) if possible, and otherwise sends it to the shard.
     pub(super) fn read_held(
         self: &Arc<Self>,
         shard: ShardId,
@@ -290,8 +291,8 @@ impl ClientShared {
         })
     }
 
-    /// Queues a change in a held directory. Returns `None` if the change cannot be queued and must be sent
-    /// directly.
+    /// Queues a change in a directory on which this client has a write delegation (hold). Returns `None` if
+    /// the change cannot be queued and must be sent directly.
     pub async fn queue(
         &self,
         shard: ShardId,
@@ -363,7 +364,8 @@ impl ClientShared {
         })
     }
 
-    /// Waits until the coordinator can run a transaction.
+    /// Releases this client's write delegations on the directories that a coordinator transaction needs, and
+    /// waits until the transaction can be sent.
     pub(super) async fn make_way_for(&self, op: &crossdir_request::Op) -> Result<()> {
         let Some(holding) = self.holding() else { return Ok(()) };
         let barrier = holding.with(|holds| holds.transact(op, boot_time()));
@@ -436,8 +438,8 @@ async fn perform(shared: Arc<ClientShared>, Job { id, work }: Job, bulk: Handle)
     (id, done)
 }
 
-/// Returns whether a walk opened a file without returning all its spans, leaving them for the first read to
-/// fetch.
+/// Returns whether a path walk opened a file without returning all its spans, leaving them for the first read
+/// to fetch.
 fn lacks_spans(op: &shard_request::Op, reply: &shard_reply::Result) -> bool {
     let (shard_request::Op::Walk(walk), shard_reply::Result::Walk(reply)) = (op, reply) else { return false };
     walk.want_spans && InodeId(reply.inode).is_file() && !reply.all_spans

@@ -9,7 +9,7 @@ use eggs_proto::GroupId;
 
 use crate::connection::map::Map;
 
-/// Maximum number of hops recorded for one operation. Later hops are dropped.
+/// Maximum number of requests (hops) recorded for one operation. Later requests are not recorded.
 const HOPS_MAX: usize = 10_000;
 
 /// One request to one host.

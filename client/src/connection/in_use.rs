@@ -21,7 +21,7 @@ use crate::internal::Internal;
 
 /// Timeout for one attempt to send a report.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a report may delay a writer that has recalled a shared hold.
+/// How long a report of open files may delay a writer that has recalled a read delegation (shared hold).
 const EARLY_REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
@@ -37,7 +37,8 @@ pub(crate) struct Uses {
 #[derive(Debug, Default)]
 struct ShardUses {
     state: Mutex<ShardUsesState>,
-    /// Held while reports are in flight, so that a release does not overtake an earlier report.
+    /// Locked while reports of open files are in flight, so that the release of a file does not overtake an
+    /// earlier report.
     sending: tokio::sync::Mutex<()>,
 }
 
@@ -71,7 +72,8 @@ impl Uses {
     }
 }
 
-/// A guard that suspends this client's uses of some files. The uses count again when the guard is dropped.
+/// A guard that temporarily stops this client from reporting some files as in use. The files count as in use
+/// again when the guard is dropped.
 pub(crate) struct Withdrawn<'a> {
     uses: &'a Uses,
     files: Vec<InodeId>,
@@ -85,7 +87,8 @@ impl Drop for Withdrawn<'_> {
     }
 }
 
-/// Keeps a file from being purged or collected until its last clone is dropped ([`Client::use_file`]).
+/// A guard that protects a file from being purged or garbage collected until the guard's last clone is
+/// dropped ([`Client::use_file`]).
 #[derive(Debug, Clone)]
 pub struct InUse(Arc<InUseGuard>);
 
@@ -120,15 +123,16 @@ impl Client {
 }
 
 impl Internal<'_> {
-    /// Like [`Client::use_file`], for a version that a program is modifying. A move to another area never
-    /// leaves such a version behind.
+    /// Like [`Client::use_file`], for a version that a program is modifying. A move to another access area
+    /// never leaves such a version behind.
     pub fn use_for_writing(self, file: InodeId) -> InUse {
         self.0.begin_use(file, true)
     }
 }
 
 impl InUse {
-    /// Reports the use to the cluster immediately. A failed report is retried in the background.
+    /// Reports to the cluster immediately that the file is in use. A failed report is retried in the
+    /// background.
     pub async fn report(&self) {
         let InUseGuard { shared, file, .. } = &*self.0;
         let shard = shared.uses.of(*file);
@@ -168,8 +172,8 @@ async fn report_while_open(shared: Weak<ClientShared>, shard: Arc<ShardUses>) {
 }
 
 impl ClientShared {
-    /// Releases the files that this client wants to purge, because a program may purge files that it still
-    /// has readers for.
+    /// Stops reporting the files that this client wants to purge as in use, because a program may purge files
+    /// that it still has readers for.
     pub async fn withdraw_uses(self: &Arc<Self>, files: Vec<InodeId>) -> Withdrawn<'_> {
         let withdrawn = Withdrawn { uses: &self.uses, files };
         let mut shards = BTreeMap::new();
@@ -182,13 +186,14 @@ impl ClientShared {
         withdrawn
     }
 
-    /// Reports a shard's open files ahead of schedule. The report bypasses the queues of holds and earlier
-    /// reports, because these may themselves be waiting for a recall. If it fails, the regular report still
-    /// follows.
+    /// Reports a shard's open files ahead of schedule. The report bypasses the queues of write delegations
+    /// and earlier reports, because these may themselves be waiting for a delegation to be recalled. If the
+    /// early report fails, the regular report still follows.
     pub(super) async fn report_uses_early(self: &Arc<Self>, shard: ShardId) {
         let Some(of_shard) = self.uses.shards.lock().get(&shard).cloned() else { return };
         let files = of_shard.state.lock().files.unreported();
-        // Keep the files in use, so that no release can overtake the report.
+        // Keep the files in use until the report is sent, so that no message that releases them can overtake
+        // it.
         let client = Client::new(self.clone());
         let _uses: Vec<InUse> = files.iter().map(|&file| client.use_file(file)).collect();
         let op = |file: &InodeId| {
@@ -205,8 +210,8 @@ impl ClientShared {
         }
     }
 
-    /// Sends the reports that are due. Failed reports are retried on the next tick, except for releases,
-    /// because uses expire anyway.
+    /// Sends the reports of open files that are due. Failed reports are retried on the next tick. Failed
+    /// releases are not retried, because a file's in-use state expires anyway.
     fn report_uses<'a>(self: &'a Arc<Self>, shard: &'a ShardUses) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             let _sending = shard.sending.lock().await;
@@ -232,8 +237,8 @@ impl ClientShared {
         // Use one operation per file, because a revoked grant makes the shard reject a whole operation.
         let op = |&(file, report): &(InodeId, OpenFileReport)| Op::HoldFiles(self.uses.report(file, report));
         let ops = reports.iter().map(op).collect();
-        // A shard rejects these reports until it has reached the cluster's level, so retry all errors except
-        // permission errors.
+        // A shard rejects these reports until it has reached the cluster's feature level, so retry all errors
+        // except permission errors.
         let is_settled = |result: &pb::WriteResult| match &result.result {
             Some(pb::write_result::Result::Error(error)) => error.code == ShardError::Unauthorized.code(),
             _ => true,

@@ -21,7 +21,8 @@ use crate::connection::call::UPGRADE_TIMEOUT;
 use crate::connection::shared::ClientShared;
 use crate::error::{ClientError, Refusal, Result};
 
-/// The pause after a request that failed, or that the leader had no capacity to keep waiting.
+/// The pause before resending a request that failed, or a long poll that the leader had no capacity to keep
+/// open.
 pub(crate) const PAUSE: Duration = Duration::from_millis(250);
 /// Maximum interval between reads of the clock. The runtime's timers stop while the host is suspended, so
 /// they cannot be relied on alone.
@@ -51,7 +52,8 @@ pub struct Fence(watch::Sender<FenceState>);
 struct FenceState {
     /// The lease's current validity period. `None` if the lease has ended or is being released.
     tenure: Option<Tenure>,
-    /// The `not_after` of each publication that has had no reply and may still take effect.
+    /// The deadline (`not_after`) of each request to publish a file that has had no reply and may still take
+    /// effect.
     unanswered: Vec<Time>,
 }
 
@@ -68,7 +70,7 @@ fn lost() -> ClientError {
 }
 
 impl Client {
-    /// Whether the cluster has switched to the level that has leases.
+    /// Whether the cluster has switched to the feature level that supports leases.
     #[doc(hidden)]
     pub async fn has_leases(&self) -> bool {
         let map = self.shared.map();
@@ -78,7 +80,7 @@ impl Client {
         self.shared.cached_map().has_level_placeholders
     }
 
-    /// Waits for the level that supports leases, which a new cluster reaches within seconds.
+    /// Waits for the feature level that supports leases, which a new cluster reaches within seconds.
     pub(crate) async fn need_leases(&self, what: &str) -> Result<()> {
         let deadline = Deadline::new(UPGRADE_TIMEOUT.min(self.shared.options.timeout));
         while !self.has_leases().await {
@@ -158,7 +160,8 @@ impl Lease {
         self.fence.tenure().is_none()
     }
 
-    /// Waits for a renewal if the lease is not currently trusted. Returns false if the lease ends instead.
+    /// Waits for a renewal if the lease is not currently known to be valid. Returns false if the lease ends
+    /// instead.
     pub async fn trusted(&self) -> bool {
         self.fence.when(|tenure| tenure.is_trusted(boot_time())).await.is_some()
     }
@@ -200,8 +203,8 @@ impl Lease {
         })
     }
 
-    /// Releases the lease. If a publication under the lease may still take effect, the lease is left to
-    /// expire instead.
+    /// Releases the lease. If an unanswered request to publish a file under the lease may still take effect,
+    /// the lease is left to expire instead.
     pub fn end(&self) -> BoxFuture<'static, Result<()>> {
         let shared = self.shared.clone();
         let shard = self.shard;
@@ -237,8 +240,8 @@ async fn renew(shared: Arc<ClientShared>, shard: ShardId, lease: u64, fence: Fen
             Ok(pb::WriteResult { result: Some(Written::Lease(reply)), time }) => {
                 fence.0.send_modify(|standing| {
                     standing.tenure.iter_mut().for_each(|tenure| tenure.renewed(sent, Time(reply.ends_at)));
-                    // Forget the publications whose deadlines have passed, because the shard makes every
-                    // later grant after those deadlines.
+                    // Forget the unanswered publish requests whose deadlines have passed, because any lock
+                    // that the shard grants from now on comes after those deadlines.
                     standing.unanswered.retain(|not_after| not_after.0 >= time);
                 });
                 continue;
@@ -253,8 +256,8 @@ async fn renew(shared: Arc<ClientShared>, shard: ShardId, lease: u64, fence: Fen
 }
 
 impl Fence {
-    /// Returns whether a publication has had no reply and may still take effect. The lock must not be
-    /// released while that is the case.
+    /// Returns whether a request to publish a file has had no reply and may still take effect. The lock must
+    /// not be released while that is the case.
     #[doc(hidden)]
     pub fn is_in_doubt(&self) -> bool {
         !self.0.borrow().unanswered.is_empty()
@@ -264,7 +267,8 @@ impl Fence {
         self.0.borrow().tenure
     }
 
-    /// Closes the fence, so that no further publication can start. Returns whether the fence was open.
+    /// Closes the fence, so that no further request to publish a file can start. Returns whether the fence
+    /// was open.
     fn close(&self) -> bool {
         self.0.send_if_modified(|standing| standing.tenure.take().is_some())
     }
@@ -282,7 +286,8 @@ impl Fence {
         changes.wait_for(|standing| standing.tenure.as_ref().is_none_or(&is_met)).await.ok()?.tenure
     }
 
-    /// Waits for an instant that each renewal postpones. Returns false if the lease has ended.
+    /// Waits until the time that `instant` computes from the lease, which each renewal postpones. Returns
+    /// false if the lease has ended.
     pub(crate) async fn reaches(&self, instant: fn(&Tenure) -> Duration) -> bool {
         while let Some(tenure) = self.tenure() {
             let Some(left) = instant(&tenure).checked_sub(boot_time()) else { return true };
@@ -291,8 +296,8 @@ impl Fence {
         false
     }
 
-    /// Sends a publication once, with the currently known end of the lease as its deadline. Returns the
-    /// result and that deadline.
+    /// Sends a request to publish a file once, with the lease's currently known expiry time as its deadline.
+    /// Returns the result and that deadline.
     async fn send(
         &self,
         shared: &Arc<ClientShared>,
@@ -329,8 +334,9 @@ impl ClientShared {
         results.pop().ok_or_else(|| ClientError::other_reply("write"))
     }
 
-    /// Like [`ClientShared::write_one`], for a publication that may have a fence. A publication that arrived
-    /// too late is resent after a renewal, because a lease outlives its `ends_at` during an outage.
+    /// Like [`ClientShared::write_one`], for a request to publish a file that may be tied to a lock (a
+    /// fence). A request that arrived after its deadline is resent once the lease is renewed, because a lease
+    /// outlives its `ends_at` during an outage.
     pub fn write_fenced<'a>(
         self: &'a Arc<Self>,
         at: InodeId,

@@ -1,6 +1,6 @@
 //! Notifies a hard link's shard that the link's name on another shard was added or removed. Only the link
-//! count depends on this, so a failure is not returned as an error. The collector repeats the notification
-//! for dead names.
+//! count depends on this, so a failure is not returned as an error. The garbage collector repeats the
+//! notification for deleted names.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +26,7 @@ pub(super) fn replaces(op: &write_op::Op) -> bool {
     !matches!(op, write_op::Op::Exchange(_) | write_op::Op::LocalExchange(_))
 }
 
-/// Returns the marks for the links that a write has named or unnamed.
+/// Returns a notification (`MarkLink`) for each hard link that gained or lost its name in a write.
 pub(super) fn of(replaces: &[bool], results: &[pb::WriteResult]) -> Vec<pb::MarkLink> {
     let marks = replaces.iter().zip(results).flat_map(|(replaces, result)| {
         let (named, replaced) = match &result.result {
@@ -40,8 +40,8 @@ pub(super) fn of(replaces: &[bool], results: &[pb::WriteResult]) -> Vec<pb::Mark
 }
 
 impl ClientShared {
-    /// Sends the marks that concern links to the links' shards. Skips `names_shard`, the shard with the
-    /// names, which has already marked its own links.
+    /// Notifies the shards of hard links that the links gained or lost their names. Ignores inodes that are
+    /// not links. Skips `names_shard`, which stores the names and has already updated its own links.
     pub async fn mark_links(self: &Arc<Self>, names_shard: ShardId, mut marks: Vec<pb::MarkLink>) {
         let shard = |mark: &pb::MarkLink| InodeId(mark.link).shard();
         marks.retain(|mark| InodeId(mark.link).is_link() && shard(mark) != names_shard);

@@ -26,7 +26,7 @@ const FILE_BYTES_MAX: u64 = 64 << 10;
 const ADDRESSES_MAX: usize = 9;
 const FILE_MODE: u32 = 0o600;
 
-/// Held while addresses are added to a login file, because several clients in a process may use the same
+/// Locked while addresses are added to a login file, because several clients in a process may use the same
 /// file.
 static ADDING: Mutex<()> = Mutex::new(());
 

@@ -38,10 +38,10 @@ pub(crate) struct Map {
     pub has_level_0_4_0: bool,
     /// Whether the cluster has switched to [`LEVEL_0_5_0`].
     pub has_level_0_5_0: bool,
-    /// Whether the cluster has switched to this program's level. Single shards may still be below it for a
-    /// while.
+    /// Whether the cluster has switched to this program's feature level. Individual shards may still be below
+    /// that level for a while.
     pub is_upgraded: bool,
-    /// Whether the cluster is closed. Only a closed cluster has areas.
+    /// Whether the cluster is closed (requires a login). Only a closed cluster has access areas.
     pub is_closed: bool,
     /// Whether any bucket accepts new blocks.
     pub has_bucket: bool,
@@ -121,8 +121,7 @@ impl Map {
         self.hosts.get(address).map(String::as_str)
     }
 
-    /// Adds the host and path to each id in `message` that refers to one of `disks`, if that disk is lost or
-    /// down.
+    /// Finds the ids of `disks` in `message`, and adds the host and path of each disk that is lost or down.
     pub fn name_disks(&self, mut message: String, disks: impl IntoIterator<Item = BlockServiceId>) -> String {
         for (disk, place) in
             disks.into_iter().filter_map(|disk| Some((disk, self.offline_disks.get(&disk.0)?)))

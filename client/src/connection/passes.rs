@@ -13,50 +13,51 @@ use crate::connection::renewal::LoginRenewal;
 use crate::connection::shared::ClientShared;
 use crate::connection::visitors::PassIssuer;
 
-/// Minimum interval between pass requests of a client that is denied repeatedly, after an initial burst.
+/// Minimum interval between requests for an access token (pass) from a client that is denied repeatedly,
+/// after an initial burst.
 const DENIED_EVERY: Duration = Duration::from_millis(500);
 const DENIED_BURST: u32 = 8;
 
-/// The source of a client's passes.
+/// The source from which a client obtains its access tokens (passes).
 #[derive(Debug)]
 pub(crate) enum PassSource {
     Login(Login),
-    /// An access key, which the gateway's client fetches.
+    /// An S3 access key. The gateway's own client fetches the access tokens for it.
     Key {
         gateway: Arc<ClientShared>,
         id: String,
         user: String,
     },
-    /// An issuer that signs passes itself, used by the dashboard.
+    /// An issuer that signs access tokens itself, used by the dashboard.
     Issuer(Box<dyn PassIssuer>),
 }
 
-/// A client's source of passes, and the results of its pass requests.
+/// Obtains a client's access tokens (passes), and caches the results of those requests.
 #[derive(Debug)]
 pub(crate) struct PassState {
     pub source: PassSource,
     /// The file that the login was read from. Unset if a program supplied the login directly.
     pub file: OnceLock<PathBuf>,
-    /// Addresses of the registry that are in the file, or that this client has tried to add.
+    /// Addresses of the registry that are in the login file, or that this client has tried to add to it.
     pub kept: Mutex<Vec<String>>,
     pub renewal: LoginRenewal,
     pub asked: Mutex<PassHistory>,
-    /// Held by the task that asks for a pass.
+    /// Locked by the task that is requesting an access token (pass).
     pub asking: tokio::sync::Mutex<()>,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct PassHistory {
-    /// When a pass was last requested from the registry.
+    /// When an access token (pass) was last requested from the registry.
     pub at: Option<Instant>,
-    /// Number of passes received so far.
+    /// Number of access tokens (passes) received so far.
     pub passes: u64,
-    /// The role and the grants in the latest pass. `None` if the registry does not accept the login.
+    /// The role and the grants in the latest access token. `None` if the registry does not accept the login.
     pub rights: Option<(pb::UserRole, Vec<pb::Grant>)>,
-    /// The ways (ancestor directories of areas) in the latest pass. A change to them counts as a change of
-    /// rights.
+    /// The ancestor directories of access areas (ways) in the latest access token. A change to them counts as
+    /// a change of rights.
     pub ways: Vec<u64>,
-    /// The uid and gid of the last pass.
+    /// The uid and gid in the latest access token.
     pub owner: Option<pb::Owner>,
     /// The value of `passes` when the current rights were first received.
     pub rights_since: u64,
@@ -110,8 +111,8 @@ impl PassHistory {
         }
     }
 
-    /// Returns whether the rate limit allows a pass request after a denied request, and counts the request if
-    /// so.
+    /// Returns whether the rate limit allows requesting a new access token (pass) after a denied request. If
+    /// so, counts that request against the limit.
     pub fn may_ask_after_denial(&mut self, now: Instant) -> bool {
         let rested_at = self.rested_at.map_or(now, |at| at.max(now)) + DENIED_EVERY;
         let may = rested_at <= now + DENIED_EVERY * DENIED_BURST;

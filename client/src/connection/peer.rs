@@ -25,7 +25,8 @@ const CALLS: Purpose = Purpose {
     ping: [Duration::from_millis(500), Duration::from_millis(750)],
     pings_idle: true,
 };
-/// After this time, a request may have lost its connection because a slow host was late with a ping.
+/// The age at which a request counts as overdue. By then, its connection may have been closed only because a
+/// slow host answered a ping late.
 pub(crate) const OVERDUE_AFTER: Duration = CALLS.ping[0].saturating_add(CALLS.ping[1]);
 /// Connections for overdue requests. They stay open while the host's kernel acknowledges packets.
 const SLOW_CALLS: Purpose = Purpose { ping: [Duration::from_secs(1); 2], pings_idle: false, ..CALLS };
@@ -49,7 +50,8 @@ pub(crate) struct DaemonConnections {
     pub dialed: Arc<str>,
     pub meta: Channel,
     pub bulk: Channel,
-    /// A pool of `bulk` and additional connections of the same kind, for block contents.
+    /// A pool for transferring block contents, made up of the `bulk` connection and additional connections of
+    /// the same kind.
     pub transfers: ConnectionPool<Channel>,
     /// The connection for large metadata writes. Unlike `bulk`, it is always encrypted like `meta`.
     pub large_writes: Channel,
@@ -61,7 +63,7 @@ pub(crate) struct DaemonConnections {
     pub shard_calls: ConnectionPool<Calls>,
     pub block_calls: ConnectionPool<Calls>,
     pub block_writes: ConnectionPool<Calls>,
-    /// A stream over `bulk`, for short blocks.
+    /// A stream of calls over the `bulk` connection, for fetching short blocks.
     pub block_fetches: ConnectionPool<Calls>,
     pub fetch_queue: Arc<Mutex<FetchQueue<oneshot::Sender<()>>>>,
 }

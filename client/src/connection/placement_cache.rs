@@ -6,12 +6,13 @@ use std::time::{Duration, Instant};
 
 use eggs_proto::{InodeId, pb};
 
-/// Time after which a shard's report about a directory may be outdated. An outdated entry only costs an extra
-/// request.
+/// Time after which a shard's report of where a directory's new subdirectories are placed may be outdated. An
+/// outdated entry only costs an extra request.
 const PLACING_FRESH: Duration = Duration::from_secs(10);
 const PLACINGS_MAX: usize = 4096;
 
-/// Where new directories in a directory are placed, as its shard has reported recently.
+/// Caches where each directory's new subdirectories are placed, as recently reported by the directory's
+/// shard.
 #[derive(Debug, Default)]
 pub(crate) struct PlacementCache(BTreeMap<InodeId, (pb::Placing, Instant)>);
 
@@ -32,8 +33,8 @@ impl PlacementCache {
         self.0.insert(directory, (placing, Instant::now()));
     }
 
-    /// Removes a directory's entry. Call this after setting or clearing the mark that controls whether its
-    /// new subdirectories are spread over shards.
+    /// Removes a directory from the cache. Call this after setting or clearing the flag that controls whether
+    /// its new subdirectories are spread over shards.
     pub fn forget(&mut self, directory: InodeId) {
         self.0.remove(&directory);
     }

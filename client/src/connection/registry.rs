@@ -101,7 +101,7 @@ impl ClientShared {
         outcome.map_or_else(nothing, |outcome| outcome.map(|answer| answer.map_err(refused)))
     }
 
-    /// Fetches the whole map from shuckle.
+    /// Fetches the whole cluster map from the registry.
     pub async fn fetch_map(self: &Arc<Self>, timeout: Duration) -> Result<pb::ClusterMapReply> {
         self.ask_for_map(pb::ClusterMap::default(), timeout).await
     }
@@ -139,7 +139,8 @@ impl ClientShared {
     }
 }
 
-/// Finds the cluster's identity and its first map. `file` is the file that the login was read from.
+/// Connects to the cluster, and fetches its identity and the initial cluster map. `file` is the file that the
+/// login was read from.
 pub(crate) fn join(
     options: Options,
     login: Option<Login>,

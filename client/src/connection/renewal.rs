@@ -49,7 +49,8 @@ impl Login {
 }
 
 impl ClientShared {
-    /// Makes the client read `file` whenever the cluster rejects its login. Only the first call counts.
+    /// Makes the client look for a renewed login in `file` whenever the cluster rejects its login. Only the
+    /// first call has an effect.
     pub fn renew_login_from(&self, file: PathBuf) {
         if let Some(passes) = &self.passes {
             let _ = passes.renewal.file.set(file);
@@ -83,8 +84,8 @@ impl ClientShared {
         send(renewed).await
     }
 
-    /// Records the registry's answer to the login. An open cluster needs no login, so a rejection is not a
-    /// problem there.
+    /// Records whether the registry accepted the login. An open cluster needs no login, so a rejection is not
+    /// a problem there.
     pub fn note_login_accepted(&self, is_accepted: bool) {
         let Some((passes, login)) = self.passes.as_ref().zip(self.login()) else { return };
         let rejection = (!is_accepted && self.is_closed.load(Ordering::Relaxed)).then(|| {

@@ -89,7 +89,7 @@ impl ClientShared {
         self.sending.lock().blocks.values().take(most).map(|(disk, _)| disk.0).collect()
     }
 
-    /// Returns this client's opinion of the host of a disk.
+    /// Returns whether this client considers the host of a disk healthy, suspect, slow or unresponsive.
     pub fn host_status(&self, disk: BlockServiceId) -> HostStatus {
         let map = self.cached_map();
         let Some(peer) = map.service(disk) else { return HostStatus::Healthy };
@@ -115,8 +115,8 @@ impl ClientShared {
         slow.map(|(host, _)| disks_of_host(&map, host)).unwrap_or_default()
     }
 
-    /// Returns whether a span may use a narrower layout to avoid a slow host. While another host is
-    /// unresponsive, the slow host is needed.
+    /// Returns whether a span may use a narrower layout to avoid a slow host. Returns false while another
+    /// host is unresponsive, because the slow host is then needed.
     pub fn may_narrow(&self, layout: Layout) -> bool {
         self.cached_map().writable.may_narrow(layout) && self.silent_disks().is_empty()
     }
@@ -188,7 +188,7 @@ impl Race<'_> {
     }
 
     /// Returns the disks that the span's blocks should be moved away from. Short blocks are not compared with
-    /// each other, so they rely on the results of other calls.
+    /// each other, so for them the answer is based on the timings of other calls.
     pub fn slow_disks(&mut self) -> Vec<u64> {
         if is_long(self.layout) {
             self.loser().unwrap_or_default()
@@ -197,7 +197,8 @@ impl Race<'_> {
         }
     }
 
-    /// Returns the disks of a host that is far behind, if there is one. Finding such a host ends the race.
+    /// Returns the disks of a host whose transfer is far behind the others, if there is one. Once such a host
+    /// is found, the transfers are no longer compared.
     fn loser(&mut self) -> Option<Vec<u64>> {
         let transfers =
             self.runners.iter().map(|(&block, runner)| self.transfer(block, runner)).collect::<Vec<_>>();

@@ -48,12 +48,12 @@ const MAP_INTERVAL_MIN: Duration = Duration::from_millis(100);
 const RENEW_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long other reads skip waiting for a block service after one read has timed out waiting for it.
 const GIVEN_UP_FOR: Duration = Duration::from_secs(60);
-/// Maximum number of cached connections. The addresses come from maps and hints.
+/// Maximum number of cached connections. Their addresses come from cluster maps and from hints in replies.
 const PEERS_MAX: usize = 4096;
 /// Maximum number of damaged blocks that are remembered as already reported.
 const REPORTED_MAX: usize = 4096;
-/// Maximum number of long polls that this client keeps waiting at leaders. This is a quarter of the requests
-/// that one connection carries, so renewals always get through.
+/// Maximum number of long polls that this client has open at leaders. This is a quarter of the requests that
+/// one connection carries, so lease renewals always get through.
 const AWAITS_MAX: usize = 1024;
 
 #[derive(Debug)]
@@ -64,15 +64,15 @@ pub(crate) struct ClientShared {
     pub clock: Mutex<ClientClock>,
     /// Authenticates the cluster's hosts. If `None`, nothing is encrypted.
     pub trust: Option<Trust>,
-    /// Whether the cluster has reported that it is closed.
+    /// Whether the cluster has reported that it is closed (requires a login).
     pub is_closed: AtomicBool,
     /// The pass (access token) state, if the client uses a login or an access key.
     pub passes: Option<PassState>,
     peers: Mutex<BTreeMap<String, DaemonConnections>>,
     map: RwLock<Arc<Map>>,
-    /// The replicas of all groups, and the client's monotonic clock.
+    /// Tracks the replicas of all groups, and provides the client's monotonic clock.
     pub asker: Asker,
-    /// The latest routes received from shuckle. The task that renews them holds the lock.
+    /// The latest routes received from the registry. The task that renews them holds the lock.
     pub routes: tokio::sync::Mutex<pb::ClusterMapReply>,
     pub session_slots: Mutex<Lanes>,
     pub slowed: Arc<Slowed>,
@@ -83,8 +83,8 @@ pub(crate) struct ClientShared {
     pub other_patience: AdaptiveHedging,
     pub awaits: tokio::sync::Semaphore,
     pub tickets: TicketCache,
-    /// Cached areas of the directories into which files have borrowed contents, with the time when they were
-    /// read.
+    /// Caches the access areas of the directories in which files that share data were saved, with the time
+    /// when the areas were read.
     pub areas: Mutex<BTreeMap<InodeId, (Instant, Vec<u64>)>>,
 
     turn: AtomicUsize,
@@ -114,12 +114,14 @@ pub(crate) struct ClientShared {
     pub budgets: Mutex<Budgets>,
     /// The quotas within which this client is currently moving files by copying them.
     pub moves_within: Mutex<Vec<eggs_proto::InodeId>>,
-    /// Held while the usage of a quota is counted, so that callers share a count.
+    /// Locked while the usage of a quota is counted, so that concurrent callers share one count.
     pub counting: tokio::sync::Mutex<()>,
     pub runtimes: OnceLock<Runtimes>,
-    /// Set if this client holds directories, with the task that keeps them.
+    /// The driver of this client's write delegations (holds) and its background task. Unset if the client
+    /// does not use them.
     pub holding: OnceLock<(Arc<HoldsDriver>, AbortOnDropHandle<()>)>,
-    /// Set if this client uses shared holds, with the task that maintains them.
+    /// The driver of this client's read delegations (shared holds) and its background task. Unset if the
+    /// client does not use them.
     pub sharing: OnceLock<(Arc<SharedHoldsDriver>, AbortOnDropHandle<()>)>,
     pub partition: OnceLock<Partition>,
     pub caches: PeerCaches,
@@ -131,9 +133,9 @@ pub(crate) struct ClientShared {
 pub(crate) struct Reporter {
     /// Distinguishes this client from other clients of the same user.
     pub client: u64,
-    /// The text fields, which are the same in every report.
+    /// The text fields that describe the sender, which are the same in every activity report.
     pub sender: pb::Activity,
-    /// The counters at the start of the period.
+    /// The counters at the start of the reporting period.
     pub before: pb::Activity,
     pub began: Instant,
 }
@@ -206,13 +208,14 @@ impl ClientShared {
         self.asker.now()
     }
 
-    /// The cluster's time, or this host's until a server has sent its time.
+    /// Returns the cluster's time, or this host's time if no server has sent its time yet.
     pub fn now(&self) -> Time {
         self.clock.lock().now(self.elapsed()).unwrap_or_else(wall)
     }
 
-    /// Returns the instant that a caller means by `at`. If `at` is in the past by this host's clock but not
-    /// by the cluster's, the host's clock is ahead, and the caller means now.
+    /// Converts a caller's timestamp to the cluster instant that the caller means. If `at` is in the past by
+    /// this host's clock but not by the cluster's, the host's clock is ahead, so the cluster's current time
+    /// is returned.
     pub fn past(&self, at: Time) -> Time {
         let now = self.now();
         if at > now && at <= wall() { now } else { at }
@@ -305,8 +308,8 @@ impl ClientShared {
     /// If the whole cluster has a single port, as with `eggsctl up`, uses the connection that returned the
     /// map for that port. The address in the map may be unreachable from here if the port is forwarded.
     pub fn reuse_single_port_connection(&self, map: &pb::ClusterMapReply, answered: DaemonConnections) {
-        // While a larger cluster is starting, its map may also list a single port, but come from a different
-        // port.
+        // Check the number of replicas too. While a larger cluster is starting, its map may also list a
+        // single port, but have been received from a different port.
         let registry = map.stores.iter().find(|store| {
             store.kind() == pb::StoreKind::StoreShuckle && store.replicas > 0 && map.replicas <= 1
         });
@@ -317,8 +320,8 @@ impl ClientShared {
         }
     }
 
-    /// Drops the connections to addresses that neither the map nor the settings name, such as those of hosts
-    /// that were replaced. A request in flight holds its connection until it ends.
+    /// Drops the connections to addresses that neither the map nor the settings name, for example because
+    /// their hosts were replaced. A request in flight keeps its connection open until the request ends.
     fn forget_peers(&self, map: &pb::ClusterMapReply) {
         let settings = self.options.shuckle.iter().map(String::as_str);
         let of_buckets = map.block_services.iter().flat_map(|info| &info.also_at);
@@ -354,15 +357,15 @@ impl ClientShared {
         });
     }
 
-    /// Fetches the map from shuckle, unless it was renewed since `seen`. Stops waiting after `patience`, in
-    /// which case the old map stays in use.
+    /// Fetches the cluster map from the registry, unless it was renewed since `seen`. Stops waiting after
+    /// `patience`, in which case the old map stays in use.
     pub async fn renew_within(self: &Arc<Self>, seen: Instant, patience: Duration) {
         let shared = self.clone();
         let renewing = self.tasks.spawn(async move { shared.renew(seen).await });
         let _ = tokio::time::timeout(patience, renewing).await;
     }
 
-    /// Asks shuckle for the map, unless another task did so since `seen`.
+    /// Fetches the cluster map from the registry, unless another task did so since `seen`.
     async fn renew(self: &Arc<Self>, seen: Instant) -> Result<()> {
         let mut routes = self.routes.lock().await;
         let fetched = self.map_time();
@@ -370,8 +373,8 @@ impl ClientShared {
             return Ok(());
         }
         self.renew_routes(&mut routes, RENEW_TIMEOUT).await.inspect_err(|_| {
-            // Mark the map as fresh, so that the tasks queued behind this one do not each retry an offline
-            // shuckle.
+            // Mark the old map as fresh, so that the tasks queued behind this one do not each retry an
+            // offline registry.
             let mut map = Map::clone(&self.cached_map());
             map.fetched = Instant::now();
             *self.map.write() = Arc::new(map);
@@ -397,7 +400,7 @@ impl ClientShared {
     }
 }
 
-/// The addresses of all stores and block services.
+/// The addresses of all metadata daemons (stores) and block services.
 fn addresses(map: &pb::ClusterMapReply) -> impl Iterator<Item = &str> {
     let stores = map.stores.iter().map(|store| store.address.as_str());
     stores.chain(map.block_services.iter().map(|service| service.address.as_str()))

@@ -1,5 +1,5 @@
-//! The I/O driver for [`SharedHoldCache`] (read delegations). All writes pass through it, and so do the reads
-//! that exclusive holds do not serve. One background task runs its jobs.
+//! The I/O driver for [`SharedHoldCache`] (read delegations). All writes pass through this driver, and so do
+//! the reads that write delegations do not serve. One background task runs its jobs.
 
 use std::pin::pin;
 use std::sync::{Arc, Weak};
@@ -38,7 +38,7 @@ pub(crate) struct SharedHoldsDriver {
     progress: Notify,
 }
 
-/// # Holding directories
+/// # Directory delegations
 impl Client {
     /// Makes this client cache the names and attributes of directories that it reads often, and serve
     /// lookups, `stat` and listings in them from memory. The results are never stale, because a client that
@@ -80,7 +80,7 @@ impl Client {
         let _ = timeout(END_TIMEOUT, ended).await;
     }
 
-    /// Returns whether this client currently has a shared hold on a directory.
+    /// Returns whether this client currently has a read delegation (shared hold) on a directory.
     #[doc(hidden)]
     pub fn has_shared_hold(&self, directory: InodeId) -> bool {
         self.shared.sharing().is_some_and(|sharing| sharing.holds.lock().holds(directory, boot_time()))
@@ -120,8 +120,8 @@ impl Drop for OwnWrite<'_> {
     }
 }
 
-/// Returns whether a walk reply lacks the inode's attributes or contents. Fetching them takes another
-/// request, which a reply from the shard might avoid.
+/// Returns whether the reply to a path walk lacks the inode's attributes or contents. Fetching them takes
+/// another request, which might not be needed if the shard answered the walk.
 fn is_partial(reply: &shard_reply::Result) -> bool {
     let shard_reply::Result::Walk(walk) = reply else { return false };
     let lacks_attributes = walk.stopped.is_none() && walk.attributes.is_none();
@@ -133,7 +133,8 @@ impl ClientShared {
         self.sharing.get().map(|(sharing, _)| &**sharing)
     }
 
-    /// Reads from memory, or from the shard.
+    /// Serves a read from this client's read delegations (shared holds) if possible, and otherwise sends it
+    /// to the shard.
     pub(super) fn read_shared(
         self: &Arc<Self>,
         shard: ShardId,
@@ -146,8 +147,8 @@ impl ClientShared {
         };
         Box::pin(async move {
             let answer = sharing.with(|holds| holds.answer(shard, &op, boot_time()));
-            // During an outage, only previously sent requests can be served, so a reply must not make further
-            // requests necessary.
+            // Do not use a partial cached answer if offline reads are enabled. Completing it takes further
+            // requests, and during an outage only previously sent requests can be served.
             if let Some(answer) = answer.filter(|answer| self.offline.get().is_none() || !is_partial(answer))
             {
                 return Ok(Ok(answer));
@@ -163,8 +164,8 @@ impl ClientShared {
         })
     }
 
-    /// Sends a read that may request shared holds. The request carries the token of this client's exclusive
-    /// holds, because a prefetched listing would otherwise recall them.
+    /// Sends a read that may request read delegations (shared holds). The request carries the token of this
+    /// client's write delegations, because a prefetched listing would otherwise recall them.
     fn read_and_hold(
         self: &Arc<Self>,
         shard: ShardId,
@@ -180,8 +181,8 @@ impl ClientShared {
         self.shard_call_sharing(shard, op, share, READ, deadline)
     }
 
-    /// Registers a write with the shared holds, and may add the client's lease to the write. Call this just
-    /// before the write is sent.
+    /// Registers a write with the cache of read delegations (shared holds), and may add the client's lease to
+    /// the write. Call this just before the write is sent.
     pub(super) fn begin_own_write(&self, shard: ShardId, write: &mut pb::Write) -> OwnWrite<'_> {
         let sharing = self.sharing();
         OwnWrite(
@@ -190,8 +191,8 @@ impl ClientShared {
         )
     }
 
-    /// Forces the next `stat` of an inode to go to its shard, because shared holds do not cover an inode's
-    /// areas.
+    /// Forces the next `stat` of an inode to go to its shard, because read delegations do not cover the list
+    /// of access areas that an inode is in.
     pub fn forget_attributes(&self, inode: InodeId) {
         if let Some(sharing) = self.sharing() {
             sharing.with(|holds| holds.forget_attributes(inode));

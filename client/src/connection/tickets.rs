@@ -1,4 +1,5 @@
-//! Caches the tickets that shards return (`eggs_proto::ticket`). Only users with grants receive tickets.
+//! Caches the access tickets that shards return for blocks and other objects (`eggs_proto::ticket`). Only
+//! users with grants receive tickets.
 //!
 //! A ticket that was evicted or has expired is obtained again by rereading the metadata that it came with.
 
@@ -10,17 +11,18 @@ use eggs_proto::ticket::Subject;
 use parking_lot::Mutex;
 
 /// Size of one cache generation. The cache keeps at least this many recent tickets, and at most twice as many
-/// (about 15 MiB). No reply contains more.
+/// (about 15 MiB). No reply contains more tickets than one generation.
 const RECENT: usize = 1 << 17;
 
 #[derive(Debug, Default)]
 pub(crate) struct TicketCache {
     is_used: AtomicBool,
-    /// Two generations of seals: the recently received or used seals, and the older seals.
+    /// Two generations of cached ticket seals: first those that were recently received or used, then the
+    /// older ones.
     seals: Mutex<[HashMap<Subject, TicketSeal>; 2]>,
 }
 
-/// The seal and area of a [`pb::Ticket`].
+/// The seal and access area of a [`pb::Ticket`].
 #[derive(Debug, Clone, Copy)]
 struct TicketSeal {
     seal: u64,

@@ -19,13 +19,13 @@ use crate::types::Options;
 pub trait PassIssuer: fmt::Debug + Send + Sync {
     fn user(&self) -> &str;
 
-    /// Issues a new pass, or returns `None` if the user may not have any more passes.
+    /// Issues a new access token (pass), or returns `None` if the user may not have any more.
     fn issue(&self) -> BoxFuture<'_, Result<Option<pb::Pass>>>;
 }
 
 impl Client {
-    /// Exchanges a login for a pass, ignoring the login's addresses. Returns `None` if the registry rejects
-    /// the login.
+    /// Exchanges a login for an access token (pass), ignoring the login's addresses. Returns `None` if the
+    /// registry rejects the login.
     #[doc(hidden)]
     pub async fn pass_for(&self, login: &Login) -> Result<Option<pb::Pass>> {
         match self.shared.exchange(login, self.options().timeout).await {
@@ -54,8 +54,8 @@ impl Client {
         })
     }
 
-    /// Makes a client created by [`connect_for_visitor`](Self::connect_for_visitor) use this pass from now
-    /// on.
+    /// Makes a client created by [`connect_for_visitor`](Self::connect_for_visitor) use this access token
+    /// (pass) from now on.
     #[doc(hidden)]
     pub fn show_pass(&self, pass: &pb::Pass) {
         self.shared.take_pass(pass);

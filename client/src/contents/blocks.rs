@@ -29,15 +29,15 @@ use crate::error::block_error_message;
 use crate::metrics::MeasuredRequestKind;
 
 /// How long to retry a block service that drops or refuses the connection. A restarting daemon is back within
-/// this time, and any other daemon is replaced soon enough.
+/// this time, and the time is short enough that any other daemon is soon replaced.
 const RECONNECT_MAX: Duration = Duration::from_millis(1500);
 /// How long to retry a busy block service while the registry reports it as healthy. Other services are
 /// probably just as busy, and starting over with them would add to the load. The registry reports a hung disk
 /// within this time.
 const BUSY_MAX: Duration = Duration::from_secs(60);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum length of a fetch that uses a stream of calls. Up to this length, a separate call costs more than
-/// the extra copies that the stream makes.
+/// Maximum length of a block fetch that is sent over a shared stream of calls. Up to this length, a separate
+/// call costs more than the extra data copies that the stream makes.
 const SHORT_BYTES_MAX: u32 = 64 << 10;
 
 /// Why a block could not be written to a block service.
@@ -251,7 +251,7 @@ impl ClientShared {
     }
 
     /// Fetches and verifies part of a cell (CL-34). Returns `None` on any failure. The caller then reads the
-    /// whole cell, which identifies the problem.
+    /// whole cell, and that read identifies the problem.
     pub async fn fetch_part(self: &Arc<Self>, part: &CellPart) -> Option<Bytes> {
         let Fetch { service, block, offset, length, .. } = part.fetch;
         let range = pb::BlockRange {
@@ -360,7 +360,8 @@ pub(crate) fn fetch_failure(error: &pb::Error) -> FetchFailure {
     match BlockError::from_code(error.code) {
         Some(BlockError::UnknownBlock) => FetchFailure::Damaged(Damage::Missing),
         Some(BlockError::Corrupt) => FetchFailure::Damaged(Damage::Corrupt),
-        // A new ticket has to come from a shard, which may be offline.
+        // The access ticket was rejected. Treat the block as unreachable, because a new ticket has to come
+        // from a shard, which may be offline.
         Some(BlockError::BadCertificate) => FetchFailure::Unreachable(block_error_message(error)),
         Some(code) if code.retry() == Retry::Never => FetchFailure::Refused(block_error_message(error)),
         _ => FetchFailure::Unreachable(block_error_message(error)),

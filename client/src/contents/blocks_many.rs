@@ -44,7 +44,7 @@ const _: () = assert!(REQUEST_BYTES_MAX + REQUEST_BLOCKS_MAX * 128 <= MESSAGE_BY
 
 /// Why a block in a batched write was not written.
 pub enum NotWritten {
-    /// The block service stayed overloaded for as long as a writer retries.
+    /// The block service was still overloaded when the time allowed for retries ran out.
     Busy(String),
     /// The write failed for another reason. The caller may retry the block on its own.
     Failed(String),
@@ -53,7 +53,7 @@ pub enum NotWritten {
 const BY_BYTES: BatchLimits = BatchLimits { bytes_max: REQUEST_BYTES_MAX, items_max: REQUEST_BLOCKS_MAX };
 
 impl ClientShared {
-    /// Writes whole blocks. Returns the proof of each.
+    /// Writes whole blocks. Returns the write proof of each block.
     pub fn write_many<'a>(
         self: &'a Arc<Self>,
         blocks: Vec<pb::WholeBlock>,
@@ -235,7 +235,7 @@ impl ClientShared {
         })
     }
 
-    /// Erases blocks. Returns the proof of each.
+    /// Erases blocks. Returns the erase proof of each block.
     pub fn erase_many<'a>(
         self: &'a Arc<Self>,
         blocks: Vec<pb::EraseBlock>,

@@ -56,8 +56,8 @@ impl ClientShared {
         parcels
     }
 
-    /// Writes each block of a parcel, with the same retries as [`ClientShared::write_block`]. A slow disk
-    /// delays the other blocks for its host, but does not make them fail.
+    /// Writes each block of a batch (parcel), with the same retries as [`ClientShared::write_block`]. A slow
+    /// disk delays the other blocks for its host, but does not make them fail.
     pub async fn write_parcel(self: &Arc<Self>, parcel: BlockBatch, span: &Encoded) -> Vec<BlockWriteResult> {
         let blocks = match parcel {
             BlockBatch::Alone(block) => {
@@ -86,9 +86,10 @@ impl ClientShared {
                 let written = match answer {
                     Some(Proven::Proof(proof)) => Ok(proof),
                     Some(Proven::Error(error)) if !is_transient(&error) => Err(block_error_message(&error)),
-                    // The call timed out, so the healthy disks have their blocks by now. A hung disk reports
-                    // that it is still busy with its block, and gets no more time. If only the network is
-                    // slow, a single block may take as long as it makes progress.
+                    // The batched call timed out, so the healthy disks have their blocks by now. Resend this
+                    // block without retrying busy errors, because a hung disk reports that it is still busy
+                    // with the block. If only the network is slow, the single block may take any time as long
+                    // as it makes progress.
                     _ if is_late => {
                         self.write_block_unless_busy(&block, &span.slices(block.index), Duration::ZERO).await
                     }

@@ -21,8 +21,8 @@ use crate::contents::span_reader::SpanReader;
 use crate::error::{ClientError, Result};
 use crate::{Client, FileReader};
 
-/// Number of bytes of a span that are warmed or checked in one step. `STEPS_IN_FLIGHT` steps run
-/// concurrently.
+/// Number of bytes of a span that are loaded into the cache, or looked up in it, in one step.
+/// `STEPS_IN_FLIGHT` steps run concurrently.
 const STEP_BYTES: u32 = 4 << 20;
 const STEPS_IN_FLIGHT: usize = 4;
 /// How long a read keeps waiting for the cache after the read from the cluster has failed.
@@ -80,14 +80,15 @@ impl Client {
         Some(join(pieces))
     }
 
-    /// Offers the cache data that was fetched without going through it, if the data consists of whole cells.
+    /// Offers data that was fetched directly from the cluster to the cache, if the data consists of whole
+    /// cells.
     pub(crate) fn add_to_cache(&self, SpanRange { span, range, .. }: &SpanRange, pieces: &[Bytes]) {
         if let Some(partition) =
             self.shared.partition.get().filter(|partition| partition.may_have(span.storage_class))
             && let Some(cells) = Cells::of(span, range.clone()).filter(|cells| cells.range == *range)
         {
             self.shared.counters.cache_misses.add(1);
-            // Copy the data, because a piece may keep a whole reply in memory.
+            // Copy the data, because a slice of a reply may keep the whole reply in memory.
             partition.offer(cells.file(), span.storage_class, range.start, pieces.concat().into());
         }
     }

@@ -28,7 +28,8 @@ pub struct KnownDamage {
     /// The disks that are not lost. Blocks on any other disk are lost.
     present_disks: BTreeSet<u64>,
     has_lost_blocks: bool,
-    /// The reported blocks, each with its disk, as far as this client may list them.
+    /// The blocks that were reported as bad, each with its disk, as far as this client is allowed to list
+    /// them.
     bad_blocks: BTreeSet<(u64, u64)>,
     /// Disks with reported blocks that are not in `bad_blocks`.
     suspect_disks: BTreeSet<u64>,
@@ -46,7 +47,8 @@ pub enum DamageSearch {
 
 impl KnownDamage {
     fn new(map: &pb::ClusterMapReply, listed: &[pb::BadBlock]) -> KnownDamage {
-        // An offline disk may return at any moment. It counts as lost once it has been written off.
+        // An offline disk may return at any moment, so it only counts as lost once it is both stale and
+        // decommissioned.
         const WRITTEN_OFF: u32 = flags::STALE | flags::DECOMMISSIONED;
         let is_lost = |disk: &&pb::BlockServiceInfo| {
             disk.flags & flags::LOST != 0 || disk.flags & WRITTEN_OFF == WRITTEN_OFF
@@ -56,7 +58,8 @@ impl KnownDamage {
         let has_unlisted = |disk: &&pb::BlockServiceInfo| {
             disk.reported_blocks > bad_blocks.range((disk.id, 0)..=(disk.id, u64::MAX)).count() as u64
         };
-        // The map does not list forgotten disks, but the janitor counts the files that needed them.
+        // The map does not list disks that were removed from the registry (forgotten), but the janitor counts
+        // the files that needed them.
         let at_risk = map.janitor.as_ref().and_then(|janitor| janitor.at_risk.as_ref());
         KnownDamage {
             present_disks: disks.iter().filter(|disk| !is_lost(disk)).map(|disk| disk.id).collect(),
@@ -155,7 +158,8 @@ impl<'a> Internal<'a> {
 async fn read_through(reading: &SpanReader, span: &Arc<StoredSpan>) -> Result<()> {
     for start in (0..span.size).step_by(BATCH_BYTES as usize) {
         let range = start..span.size.min(start + BATCH_BYTES as u32);
-        // If the span has just moved, the janitor was able to read it.
+        // If the span has just moved to other blocks, it is not lost, because the janitor was able to read
+        // it.
         if reading.read(span, SpanReadTarget::Bytes(range)).await?.is_none() {
             break;
         }

@@ -123,7 +123,8 @@ impl PreparedSpan {
             PreparedBody::Inline(bytes) => (new_span::Body::Inline(bytes.clone()), None),
             PreparedBody::Blocks { encoded, storage_class } => {
                 let mut blocks = encoded.new_blocks(*storage_class, Vec::new());
-                // The shard decides whether a fitted span can avoid the unresponsive hosts.
+                // For a span with an automatically chosen layout, the shard decides whether the unresponsive
+                // hosts can be avoided.
                 let needed = if blocks.fitting.is_some() { 0 } else { blocks.blocks.len() };
                 blocks.avoid = shared.avoided(*storage_class, needed, failed);
                 blocks.busy = shared.busy_disks(encoded.layout);
@@ -159,12 +160,12 @@ pub(crate) struct EdenFile {
     pub more: ExtraAttributes,
     /// Extended attributes that were not yet known when the file was started.
     pub late_xattrs: Vec<pb::ExtendedAttribute>,
-    /// For a file with pieces: the file's size and CRC, and the pieces that are sent with the request that
-    /// links it.
+    /// For a file with shared ranges (pieces): the file's size and CRC, and the ranges that are sent with the
+    /// request that links the file.
     pub last_pieces: Option<(Crc, pb::NewPieces)>,
     /// Whether the file starts with the entire contents of the version that it replaces.
     pub appends: bool,
-    /// Whether the file is part of an upload, as in [`pb::LinkEden`].
+    /// Whether the file is a part of an upload or is assembled from such parts, as in [`pb::LinkEden`].
     pub is_of_upload: bool,
     /// Whether the file may be started even if its directory has been removed.
     pub may_move: bool,
@@ -176,13 +177,13 @@ pub(crate) struct EdenFile {
     /// abandoned.
     flights: VecDeque<SpanInFlight>,
     pub overlap: Overlap,
-    /// The certification of the last span. Set from when its blocks are written until a request that carries
-    /// it is accepted.
+    /// The certification of the last span. Set once the span's blocks are written, and cleared once the shard
+    /// accepts a request that carries the certification.
     certify: Option<pb::CertifySpan>,
     /// Whether the file may already be linked, because a link request got no reply.
     may_be_linked: bool,
-    /// An attempt to link the file with reserved places that has not been confirmed. Its `LinkEden` may still
-    /// have been accepted.
+    /// An unconfirmed attempt to link the file after writing it to reserved blocks. The attempt's `LinkEden`
+    /// may still have been accepted.
     attempt: Option<reserved::ReservedLinkAttempt>,
     pub fence: Option<Fence>,
     pub new_version: Option<pb::NewVersion>,
@@ -190,7 +191,8 @@ pub(crate) struct EdenFile {
     begun: Option<(InodeId, u64, Unpublished)>,
 }
 
-/// A span that was placed. Its blocks may have been written.
+/// A span that the shard has placed on disks, but that is not yet certified. Its blocks may have been
+/// written.
 #[derive(Debug)]
 pub(crate) struct InProgress {
     pub sum: Crc,
@@ -229,7 +231,7 @@ impl EdenFile {
         self.more = self.client.more(more, self.has_begun());
     }
 
-    /// The number of bytes that were placed.
+    /// Returns the total size of the spans placed so far.
     pub fn size(&self) -> u64 {
         self.sum.length
     }
@@ -293,8 +295,8 @@ impl EdenFile {
         Ok(())
     }
 
-    /// Creates the file on the cluster if necessary, and detaches it, so that it stays there when this value
-    /// is dropped.
+    /// Creates the file on the cluster if necessary, and detaches the file from this value, so that dropping
+    /// the value does not abandon the file.
     pub async fn leave(&mut self) -> Result<Unfinished> {
         self.begin_if_empty().await?;
         let (file, cookie, begun) = self.begun.as_mut().ok_or_else(without_spans)?;
@@ -410,8 +412,8 @@ impl EdenFile {
         })
     }
 
-    /// Links the file under a name and deletes that name in the same request, so that no reader sees it. The
-    /// file can be read by its inode, and undeleted.
+    /// Links the file under a name and deletes that name in the same request, so that no reader sees the
+    /// name. The file can be read by its inode, and undeleted.
     pub async fn bury(&mut self, name: &Bytes) -> Result<Death> {
         let link = write_op::Op::LinkEden(self.linking(name, Replace::Refuse, 0).await?);
         let &(file, ..) = self.begun.as_ref().ok_or_else(without_spans)?;
@@ -460,7 +462,7 @@ impl EdenFile {
         let swap = pb::SwapContents { file: published.0, eden: eden.0, cookie, certify };
         let result = self.client.shared.write_one(self.directory, write_op::Op::SwapContents(swap)).await?;
         by_path::done(result, &format_args!("inode {published}"))?;
-        // The contents that the eden file holds after the swap are already garbage.
+        // After the swap, the unfinished (eden) file has the old contents, which are already garbage.
         begun.published(eden);
         Ok(self.sum.length)
     }
@@ -499,7 +501,7 @@ impl EdenFile {
 }
 
 impl Directory {
-    /// Returns the value of the `spill` policy.
+    /// Returns the value of the `spill` policy: whether new spans may go to a bucket when the disks are full.
     pub(crate) fn spills(&self) -> bool {
         pb::Tiers::of(&self.policies).spill()
     }

@@ -23,8 +23,8 @@ pub struct Explanation {
     pub resolve_took: Duration,
     /// The requests that fetched the file's remaining spans.
     pub mapped: Vec<Hop>,
-    /// The spans that overlap the range. In a file with [pieces](Client::pieces), a span may belong to a
-    /// lender, and its offset is then relative to that lender.
+    /// The spans that overlap the range. In a file with [shared ranges](Client::pieces), a span may belong to
+    /// a source file, and its offset is then relative to that source file.
     pub spans: Vec<Span>,
     /// The block fetches, in order of completion.
     pub fetches: Vec<FetchTold>,
@@ -91,8 +91,9 @@ impl Client {
     }
 }
 
-/// Returns the spans that overlap a range, and the steps in which to read the range. In a file without
-/// pieces, no step crosses the end of a span, so the report covers every byte before an unreadable span.
+/// Returns the spans that overlap a range, and the steps in which to read the range. In a file without shared
+/// ranges (pieces), no step crosses the end of a span, so the report covers every byte before an unreadable
+/// span.
 async fn spans_and_steps(resolver: &Resolver, range: Range<u64>) -> Result<(Vec<Span>, Vec<Range<u64>>)> {
     if resolver.has_pieces().await? {
         let spans = resolver.spans(range.clone()).await?;

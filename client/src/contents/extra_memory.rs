@@ -1,5 +1,5 @@
-//! A process-wide budget of extra memory that readers and writers use to keep a wide cluster busy (ADR 0087).
-//! They never wait for this memory.
+//! A process-wide budget of extra memory that readers and writers use to keep a cluster with many hosts busy
+//! (ADR 0087). Readers and writers never wait for this memory.
 
 use std::sync::LazyLock;
 
@@ -7,7 +7,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// The budget is `1 / HOST_SHARE` of the host's memory, up to `BYTES_MAX`.
 const HOST_SHARE: u64 = 16;
-/// Upper limit of the budget, which is the most that one reader of the widest cluster can use.
+/// Upper limit of the memory budget, which is the most that one reader can use even on the largest cluster.
 const BYTES_MAX: u64 = 1 << 30;
 
 static BYTES: LazyLock<u64> = LazyLock::new(|| BYTES_MAX.min(eggs_wire::memory::of_host() / HOST_SHARE));

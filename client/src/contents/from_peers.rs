@@ -1,5 +1,5 @@
-//! Reads through the caches of other hosts. After any failure there, the read falls back to the origin
-//! (CA-2).
+//! Reads through the caches of other hosts. If a peer fails in any way, the read falls back to the cluster's
+//! block services (the origin) (CA-2).
 
 use std::ops::Range;
 use std::pin::pin;
@@ -25,7 +25,7 @@ use crate::contents::span_reader::{SpanReadTarget, SpanReader};
 use crate::error::Result;
 use crate::{Client, FileReader};
 
-/// Number of a file's pieces that are checked or warmed concurrently.
+/// Number of a file's chunks (pieces) that are concurrently looked up in, or loaded into, the peer caches.
 const LOOKUPS_IN_FLIGHT: usize = 8;
 
 /// A cache that a host serves to its peers.
@@ -70,7 +70,7 @@ impl Client {
     }
 }
 
-/// A guard that counts bytes as in flight from a source.
+/// A guard that counts bytes as in flight from a peer or from the cluster.
 struct InFlight<'a> {
     shared: &'a ClientShared,
     source: Source,
@@ -197,8 +197,8 @@ fn request(file: InodeId, span: &StoredSpan, range: &Range<u32>, action: pb::Pie
     pb::ReadPiece { file: file.0, span: Some(span.to_wire()), offset, length, action: action.into() }
 }
 
-/// Requests a piece from its home peer, and returns the unverified bytes. Returns `None` if the request
-/// fails.
+/// Requests a chunk (piece) from the peer that is responsible for caching it, and returns the unverified
+/// bytes. Returns `None` if the request fails.
 async fn ask(
     channel: Channel,
     request: pb::ReadPiece,
@@ -226,8 +226,8 @@ async fn ask(
 
 /// # Peer caches
 impl FileReader {
-    /// Asks each peer how much it has cached of the pieces that it is responsible for. If `warm` is set, the
-    /// peers fetch the missing pieces.
+    /// Asks each peer how much it has cached of the file's chunks that it is responsible for. If `warm` is
+    /// set, the peers fetch the missing chunks.
     pub fn at_peers(&self, warm: bool) -> BoxFuture<'_, Result<Vec<AtPeer>>> {
         Box::pin(async move {
             let shared = &self.resolver().reading.client.shared;

@@ -1,5 +1,5 @@
-//! Creates hard links (ADR 0044). Walks and listings resolve the links, so the rest of the library sees only
-//! versions.
+//! Creates hard links (ADR 0044). Path walks and listings resolve the links, so the rest of the library only
+//! deals with the file versions that they point to.
 
 use bytes::Bytes;
 use eggs_client_core::holds::Urgency;
@@ -88,11 +88,11 @@ impl Directory {
         })
     }
 
-    /// Queues a hard link from an unused name to the file `version` in a held directory, which requires
-    /// [`Durable::AtSync`](crate::Durable::AtSync). Returns the time of the change, or `None` if the link
-    /// could not be queued and nothing was done.
+    /// Queues a hard link from an unused name to the file `version` in a directory with a write delegation
+    /// (hold), which requires [`Durable::AtSync`](crate::Durable::AtSync). Returns the time of the change, or
+    /// `None` if the link could not be queued and nothing was done.
     ///
-    /// If the old name is removed next, the cluster sees only a move.
+    /// If the old name is removed next, the link and the removal reach the cluster as a single move.
     #[doc(hidden)]
     pub async fn queue_link(
         &self,
@@ -117,7 +117,8 @@ impl Directory {
         });
         let queued = shared.queue(version.shard(), &op, Urgency::Deferred, shared.deadline()).await?;
         match queued {
-            // A caller that had to wait for a delayed queue gets the shard's own result.
+            // If the queue was delayed, the caller had to wait until the link was sent, so this is the
+            // shard's own result.
             Some(pb::WriteResult { result: Some(write_result::Result::HardLink(_)), time }) => {
                 Ok(Some(Time(time)))
             }
@@ -125,8 +126,9 @@ impl Directory {
         }
     }
 
-    /// Returns a version of the file that can be linked. The first link changes the name and the inode in one
-    /// write, so a file that was moved here from another shard is first saved again, sharing its contents.
+    /// Returns a version of the file that can be hard-linked. Creating the first link changes the name and
+    /// the inode in one write, so both must be on the same shard. A file that was moved here from another
+    /// shard is therefore first saved again, sharing its contents.
     async fn linkable(&self, name: &Bytes, found: Metadata) -> Result<InodeId> {
         if found.is_directory() {
             return Err(ClientError::of(ShardError::IsDirectory, self.what(name)));

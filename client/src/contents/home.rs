@@ -1,5 +1,5 @@
-//! The server side of `from_peers`, which serves the pieces that this host is responsible for caching (as
-//! their home). Each piece is fetched once for all waiting requests, and never from another peer.
+//! The server side of `from_peers`, which serves the chunks of files (pieces) that this host is responsible
+//! for caching. Each chunk is fetched once for all waiting requests, and never from another peer.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -23,16 +23,17 @@ use crate::contents::reader::join;
 use crate::contents::span_reader::{SpanReadTarget, SpanReader};
 use crate::error::Result;
 
-/// Maximum number of pieces being fetched or stored. `ANSWERS_MAX` limits the requests being served. Each
-/// piece or request typically holds 4 MiB.
+/// Maximum number of chunks (pieces) being fetched or stored in the cache. `ANSWERS_MAX` limits the requests
+/// being served. Each chunk or request typically uses 4 MiB.
 const FETCHES_MAX: usize = 32;
 const ANSWERS_MAX: usize = 128;
-/// Maximum time that a piece stays in memory waiting for a slow disk or a slow reader.
+/// Maximum time that a fetched chunk stays in memory waiting for a slow disk or a slow reader.
 const HOLD_MAX: Duration = Duration::from_secs(10);
 /// How long to keep waiting for a cache lookup that is already late.
 const LATE_LOOKUP_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Receives the bytes of a piece once they have been fetched. The sender is dropped if the fetch fails.
+/// Receives the bytes of a chunk (piece) once they have been fetched. The sender is dropped if the fetch
+/// fails.
 type Fetching = watch::Receiver<Option<Bytes>>;
 
 /// The peer cache server of `eggsctl cache serve`, without the network listener.
@@ -49,7 +50,7 @@ struct HomeInner {
 }
 
 impl Home {
-    /// Creates a server that stores the pieces it fetches for peers in `cache`.
+    /// Creates a server that fetches chunks of files for peers, and stores them in `cache`.
     pub fn new(client: &Client, cache: &Cache) -> Home {
         let fetches = Semaphore::new(FETCHES_MAX);
         let answers = Semaphore::new(ANSWERS_MAX);
@@ -144,7 +145,8 @@ impl Home {
                 looked = partition.lookup(cells.clone(), cells.range.clone(), class, || is_late.notify_one()) => if let CacheLookup::Hit(bytes) = looked {
                     return Some(bytes);
                 },
-                // A busy disk is still cheaper than the origin.
+                // Wait a little longer, because reading from a busy cache disk is still cheaper than fetching
+                // from the cluster.
                 () = async { is_late.notified().await; tokio::time::sleep(LATE_LOOKUP_TIMEOUT).await } => {}
             }
         }

@@ -14,7 +14,8 @@ use crate::error::{ClientError, Result};
 const READ_BYTES: usize = 1 << 20;
 /// Length of a run of zeros that becomes a hole when it is written at the end of a file.
 const HOLE_BYTES: usize = 64 << 10;
-/// Number of parts that are checksummed and then written together, small enough to stay in the CPU cache.
+/// Number of `HOLE_BYTES` parts that are checksummed and then written together, few enough to stay in the CPU
+/// cache.
 const PARTS_AT_ONCE: usize = (512 << 10) / HOLE_BYTES;
 
 /// The result of [`read_span`].

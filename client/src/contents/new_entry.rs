@@ -33,7 +33,8 @@ use crate::{Client, Directory};
 pub struct NewEntry<'a> {
     target: NewEntryTarget<'a>,
     mode: Option<u32>,
-    /// The attributes other than the mode, whose default depends on the type of the entry.
+    /// All attributes except the mode, which is separate because its default depends on the type of the
+    /// entry.
     attributes: NewAttributes,
     more: MoreAttributes,
     replace: Replace,
@@ -135,8 +136,9 @@ impl<'a> NewEntry<'a> {
         NewEntry { inherits: true, ..self }
     }
 
-    /// Like [`inherit`](Self::inherit), for a caller that may already have looked up the replaced file, or
-    /// else the directory. `umask` applies if there is neither a mode nor a default ACL.
+    /// Like [`inherit`](Self::inherit). `found` is the replaced file, or the directory if no file is
+    /// replaced, if the caller has already looked it up. `umask` applies if there is neither a mode nor a
+    /// default ACL.
     #[doc(hidden)]
     pub fn inherit_from(self, found: Option<Metadata>, umask: u32) -> Self {
         NewEntry { inherits_from: found.map(Box::new), umask, ..self.inherit() }
@@ -311,7 +313,8 @@ impl<'a> NewEntry<'a> {
         })
     }
 
-    /// Creates a placeholder, like [`Directory::put_placeholder`].
+    /// Creates a placeholder (an empty file that is left out of history), like
+    /// [`Directory::put_placeholder`].
     #[doc(hidden)]
     pub async fn placeholder(mut self) -> Result<Published> {
         let (parent, name) = self.place(InodeType::File).await?;
@@ -319,7 +322,8 @@ impl<'a> NewEntry<'a> {
         parent.make_placeholder(&name, &options, self.more, false).await
     }
 
-    /// Queues a placeholder, like [`Directory::queue_placeholder`].
+    /// Queues the creation of a placeholder (an empty file that is left out of history), like
+    /// [`Directory::queue_placeholder`].
     #[doc(hidden)]
     pub async fn queued_placeholder(mut self) -> Result<Published> {
         let (parent, name) = self.place(InodeType::File).await?;

@@ -82,7 +82,8 @@ async fn probe_until_answered(weak: Weak<ClientShared>, address: Arc<str>) {
         drop(shared);
         // Use the metadata connection, so that the probe does not wait behind blocks.
         let reply = timeout(PROBE_TIMEOUT, client(peer.meta).fetch_many(nothing)).await;
-        // An error from the host also counts as a reply. Only transport errors have a source.
+        // An error from the host also counts as a reply. Only transport errors have an underlying `source()`
+        // error.
         let is_answered = reply.is_ok_and(|reply| reply.err().is_none_or(|status| status.source().is_none()));
         let Some(shared) = weak.upgrade() else { return };
         if is_answered {

@@ -61,8 +61,8 @@ const AVOID_MAX: usize = 16;
 type Numbered = (usize, SmallFile);
 type Answers = Vec<(usize, Result<Published>)>;
 
-/// The extra attributes of each file. For files from a hold's queue, also the holder's token, and the files'
-/// ids if the lease is still valid.
+/// The extra attributes of each file. For files from the queue of a write delegation (hold), also the
+/// delegation holder's token, and the files' ids if the lease is still valid.
 type BatchContext<'a> = (&'a [ExtraAttributes], Option<(u64, Option<&'a pb::Queue>)>);
 
 /// A file whose span has been placed.
@@ -217,7 +217,7 @@ impl Directory {
         };
         let prepared = match blocking(move || files.into_iter().map(prepare).collect()).await {
             Ok(prepared) => prepared,
-            // The batch cannot continue without a blocking thread.
+            // Encoding runs on a blocking thread, so the batch cannot continue if that thread failed.
             Err(error) => {
                 tracing::error!(%error, "files could not be encoded");
                 return None;
@@ -394,8 +394,8 @@ impl Directory {
 }
 
 impl Client {
-    /// Writes the blocks of files that are waiting in a hold's queue. Returns the publishing operation for
-    /// each file.
+    /// Writes the blocks of files that are waiting in the queue of a write delegation (hold). Returns the
+    /// publishing operation for each file.
     pub(crate) async fn store_unnamed(
         self,
         Unstored { files, policies, token, queue, waits_for_space }: Unstored,
@@ -436,7 +436,8 @@ impl Client {
             }
             if let Some((written, mut unpublished)) = stored {
                 for (placed, link) in written {
-                    // The queue publishes the file long before the file's deadline.
+                    // The file needs no further keep-alives, because the queue publishes it long before it
+                    // expires.
                     unpublished.published(placed.writer.file);
                     links[placed.n] = Ok(link);
                 }

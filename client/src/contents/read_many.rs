@@ -159,8 +159,8 @@ impl Client {
         read_missing(files, contents.collect()).await
     }
 
-    /// Makes one round of fetches for all small files. Returns the contents of the files that are then
-    /// complete and pass verification.
+    /// Fetches the blocks of all small files once, without retries. Returns the contents of the files that
+    /// are then complete and pass verification.
     async fn fetch_together(&self, files: Vec<Option<&FileReader>>) -> Vec<Option<Bytes>> {
         // Each file that is read here owns a range of indexes in `spans`.
         let mut spans = Vec::new();
@@ -249,7 +249,7 @@ impl BatchedSpan {
                 // The block may have moved, which the normal read path will detect.
                 ReadStep::Report(bad) if bad.damage == Damage::Missing => {}
                 ReadStep::Report(bad) => client.shared.report(self.part.file, &bad),
-                // The normal read path investigates further.
+                // Leave the file to the normal read path, which investigates the apparent data loss.
                 ReadStep::Lost(_) => {}
             }
         }
@@ -272,7 +272,8 @@ impl ManyReader {
         }
     }
 
-    /// Keeps up to `WINDOWS_IN_FLIGHT` windows in flight, and opens the files for the following window.
+    /// Keeps up to `WINDOWS_IN_FLIGHT` groups of files (windows) in flight, and opens the files for the
+    /// following group.
     async fn fill_pipeline(&mut self) {
         while self.windows.len() < WINDOWS_IN_FLIGHT {
             if self.opened.is_empty() {

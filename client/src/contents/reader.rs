@@ -89,8 +89,8 @@ impl Client {
             let walked = self.walk(start, path, want, what).await?;
             let reader = FileReader::new(self, walked.inode, walked.opened(), what, Arc::default())?;
             if !at.is_unset() && !self.shared.map().has_level_0_4_0 {
-                // A historical version may be collected at any moment, so hold it immediately. From level 4
-                // on, a file that stays open is reported as in use instead.
+                // A historical version may be garbage collected at any moment, so send a keep-alive (hold)
+                // immediately. From feature level 4 on, a file that stays open is reported as in use instead.
                 *reader.open.held.lock() = None;
             }
             reader.hold();
@@ -104,7 +104,7 @@ impl Client {
     }
 
     /// Returns all spans of a file, which describe how it is stored. For a file with
-    /// [pieces](Client::pieces), the spans contain only the bytes that the file does not borrow.
+    /// [shared ranges](Client::pieces), the spans contain only the bytes that do not come from other files.
     pub async fn spans(&self, file: InodeId) -> Result<Vec<Span>> {
         self.spans_of(file, false).await
     }
@@ -181,7 +181,8 @@ impl Directory {
 }
 
 impl Reached {
-    /// Takes a reader for the file at which the walk ended, if the walk was asked to open it.
+    /// Removes and returns the reader for the file at which the path walk ended, if the walk was asked to
+    /// open that file.
     pub fn take_reader(&mut self) -> Result<Option<FileReader>> {
         let client = &self.directory.client;
         let inode = self.inode;
@@ -192,7 +193,7 @@ impl Reached {
 }
 
 impl FileReader {
-    /// Returns whether the file was in all of these areas when it was opened.
+    /// Returns whether the file was in all of these access areas when it was opened.
     pub(crate) fn is_in(&self, areas: &[u64]) -> bool {
         areas.iter().all(|area| self.open.areas.contains(area))
     }
@@ -210,7 +211,8 @@ impl FileReader {
         let attributes = opened.attributes.clone().ok_or_else(|| ClientError::not_found(what))?;
         let grows_from = optional(attributes.grows_from).unwrap_or(inode);
         let areas = attributes.areas.clone();
-        // A reply served from memory has neither spans nor pieces. The first read fetches them.
+        // A reply served from memory has neither spans nor shared ranges (pieces). The first read fetches
+        // them.
         let lacks_pieces = attributes.own_size.is_some() && opened.composed.is_none();
         let is_from_memory = attributes.size > 0 && opened.spans.is_empty() && opened.composed.is_none();
         let metadata = Metadata::from_wire(inode, attributes)?;
@@ -225,7 +227,8 @@ impl FileReader {
         if !lacks_pieces {
             catalog.lock().add_file(inode, opened).map_err(|error| reading.corrupt(error.to_string()))?;
         }
-        // A file that currently exists is kept for an hour after it is deleted, so it counts as just held.
+        // A file that currently exists is retained for an hour after it is deleted, so act as if a keep-alive
+        // (hold) had just been sent.
         let held = Mutex::new(Some(Instant::now()));
         let open = ReaderState {
             resolver: Resolver { reading, catalog },
@@ -249,7 +252,7 @@ impl FileReader {
         extents.iter().map(|extent| extent.stored().cloned()).collect()
     }
 
-    /// Returns the file's resolver, and protects the file from collection.
+    /// Returns the resolver that locates the file's bytes, and protects the file from garbage collection.
     pub(crate) fn resolver(&self) -> &Resolver {
         self.open.hold();
         &self.open.resolver
@@ -270,8 +273,8 @@ impl FileReader {
         })
     }
 
-    /// Returns whether the open was served from a hold, in which case the first read has to look up the
-    /// file's spans.
+    /// Returns whether the file was opened from the cached metadata of a delegation (hold), in which case the
+    /// first read has to look up the file's spans.
     #[doc(hidden)]
     pub fn is_from_memory(&self) -> bool {
         self.open.is_from_memory
@@ -410,12 +413,13 @@ impl ReaderState {
         }
     }
 
-    /// Marks the file as in use, and renews its hold if half of `HOLD` has passed. The file may have lost its
-    /// name, and the collector skips held files.
+    /// Marks the file as in use, and renews its keep-alive (hold) if half of `HOLD` has passed. The file may
+    /// have lost its name, and the keep-alive makes the garbage collector skip it.
     fn hold(&self) {
         self.in_use.get_or_init(|| self.resolver.reading.client.use_file(self.metadata.inode));
         let mut held = self.held.lock();
-        // The collector removes no files until all hosts are upgraded, so no hold is needed before then.
+        // The garbage collector removes no files until all hosts are upgraded, so no keep-alive is needed
+        // before then.
         if held.is_some_and(|held| held.elapsed() < HOLD / 2)
             || !self.resolver.reading.client.shared.map().has_level_past
         {

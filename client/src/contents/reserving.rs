@@ -1,5 +1,5 @@
-//! The I/O driver for [`Reservations`](eggs_client_core::reservations::Reservations). It reserves and
-//! releases places in the background.
+//! The I/O driver for [`Reservations`](eggs_client_core::reservations::Reservations). Reserves blocks for
+//! future files, and releases unused ones, in the background.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -15,12 +15,12 @@ use tokio::time::sleep;
 use crate::connection::ask::Deadline;
 use crate::connection::shared::ClientShared;
 
-/// Timeout for a shard's reply. A closing client waits this long, and reserved places that it never learns of
-/// simply expire later.
+/// Timeout for a shard's reply. A closing client waits this long. If the reply never arrives, the reserved
+/// blocks simply expire later.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl ClientShared {
-    /// Takes reserved places for a file that is about to be written in `directory`, if any are in stock.
+    /// Claims reserved blocks for a file that is about to be written in `directory`, if the client has any.
     pub fn take_places(
         self: &Arc<Self>,
         kind: Kind,
@@ -48,7 +48,7 @@ impl ClientShared {
         taken.reservation
     }
 
-    /// Records that places of this kind could not be used, and releases the unused ones.
+    /// Records that reserved blocks of this kind could not be used, and releases the unused ones.
     pub fn places_failed(self: &Arc<Self>, kind: Kind) {
         let unused = self.reservations.lock().failed(kind);
         self.give_back_soon(unused);
@@ -59,8 +59,8 @@ impl ClientShared {
         self.give_back(unused).await;
     }
 
-    /// Reserves more places. Failures are ignored, because writers can work without reservations, and then
-    /// run into the cause themselves.
+    /// Reserves more blocks for future files. Failures are ignored, because writers can work without
+    /// reservations, and will then hit the same error themselves.
     async fn reserve_places(self: Arc<Self>, kind: Kind, directory: InodeId, count: usize) {
         let ops = vec![kind.request(directory); count];
         let results =

@@ -1,5 +1,5 @@
-//! Locates and reads the bytes of files, in their own spans or through their pieces. Fetches what a
-//! [`Catalog`] needs, and retries if blocks have moved or a lender was deleted.
+//! Locates and reads the bytes of files, in their own spans or through their shared ranges (pieces). Fetches
+//! the metadata that a [`Catalog`] needs, and retries if blocks have moved or a source file was deleted.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -63,7 +63,8 @@ impl ContentChunk {
     }
 }
 
-/// Performs the reads of one open file. Later versions of that file may share its catalog.
+/// Performs the reads of one open file. Later versions of that file may share its cache of spans and shared
+/// ranges (the catalog).
 #[derive(Debug, Clone)]
 pub(crate) struct Resolver {
     pub reading: SpanReader,
@@ -71,7 +72,7 @@ pub(crate) struct Resolver {
 }
 
 enum AttemptError {
-    /// The catalog is out of date. The error is returned if the retries run out.
+    /// The cached metadata (the catalog) is out of date. The error is returned if the retries run out.
     Stale(ClientError),
     Failed(ClientError),
 }
@@ -79,7 +80,8 @@ enum AttemptError {
 type Attempt<T = ()> = Result<T, AttemptError>;
 
 impl Resolver {
-    /// Runs a query on the catalog, fetching what the catalog lacks until the query succeeds.
+    /// Runs a query on the cache of spans and shared ranges (the catalog), fetching missing metadata until
+    /// the query succeeds.
     pub async fn ask<T>(&self, mut question: impl FnMut(&mut Catalog) -> Result<T, Lack>) -> Result<T> {
         if self.reading.moved.swap(false, Ordering::Relaxed) {
             self.catalog.lock().forget();
@@ -266,8 +268,9 @@ impl Resolver {
         self.catalog.lock().add_spans(file, offset, page).map_err(|error| self.unusable(&error))
     }
 
-    /// Classifies an error from a shard. An error about a lender means that the catalog is stale: a lender
-    /// can be deleted once its borrower is restriped, and its ticket can expire.
+    /// Classifies an error from a shard. An error about a source file (lender) means that the catalog is
+    /// stale: the source can be deleted once the file that shares its data is restriped, and the access
+    /// ticket for the source can expire.
     fn refused(&self, file: InodeId, error: ClientError) -> AttemptError {
         if (error.is_not_found() || error.is_outside_grants()) && file != self.reading.file {
             AttemptError::Stale(ClientError::of(ShardError::NoLender, &self.reading.what))

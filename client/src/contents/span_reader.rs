@@ -87,8 +87,8 @@ impl Listener {
 pub(crate) struct SpanReader {
     pub client: Client,
     pub file: InodeId,
-    /// Whether the file is being read on behalf of a borrower. If so, and the file has been deleted, the
-    /// bytes have moved elsewhere.
+    /// Whether the file is being read on behalf of another file that shares its data. If so, and this file
+    /// has been deleted, the bytes have moved elsewhere.
     pub is_lender: bool,
     /// Whether bad blocks are reported to the registry.
     pub reports: bool,
@@ -181,7 +181,7 @@ impl SpanReader {
                         return Ok(Some(pieces));
                     }
                     Err(_) if self.check_if_moved(span, &attempt.missing).await? => return Ok(None),
-                    // The lookup returned tickets that were missing or had expired, so retry.
+                    // The lookup returned access tickets that were missing or had expired, so retry.
                     Err(_) if self.tickets(span) != shown && started.elapsed() < self.patience => continue,
                     Err(missing) => (self.name_disks(span, missing), attempt.away),
                 };
@@ -215,7 +215,8 @@ impl SpanReader {
         let Body::Blocks { blocks, .. } = &span.body else { return Ok(false) };
         let page = match self.client.span_page(self.file, span.offset).await {
             Ok(page) => page.spans,
-            // A new ticket for a lender comes with the pieces that refer to it, so treat the span as moved.
+            // Treat the span as moved. The caller then rereads the shared ranges that refer to this source
+            // file, which come with a new access ticket for it.
             Err(error) if self.is_lender && (error.is_not_found() || error.is_outside_grants()) => Vec::new(),
             Err(error) if error.refusal() == Some(Refusal::PermissionDenied) => {
                 return Err(error.on(&self.what));
@@ -323,8 +324,8 @@ impl SpanReader {
         }
     }
 
-    /// Records late fetches against their block services, once it is clear that the read had to do without
-    /// them.
+    /// Counts late fetches against the latency records of their block services, once it is clear that the
+    /// read had to do without those fetches.
     fn note_late(&self, fetches: impl Iterator<Item = Fetch>) {
         let shared = &self.client.shared;
         for fetch in fetches {

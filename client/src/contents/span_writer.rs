@@ -23,22 +23,23 @@ use crate::connection::shared::ClientShared;
 use crate::contents::blocks_together::{BlockBatch, BlockWriteResult};
 use crate::error::{ClientError, Refusal, Result};
 
-/// Maximum number of requests for replacement places, in case the places chosen by the leader no longer fit.
+/// Maximum number of requests for replacement blocks, in case the disks chosen by the leader no longer fit
+/// the span.
 const REPLACE_TRIES: usize = 4;
 /// Maximum number of times that a span is resent. Each failed disk may take two tries: one to learn the next
 /// layout, and one to write it.
 const TRIES_MAX: usize = 12;
-/// Maximum number of times that a span returns to failed disks because too few other disks remain. Each time
-/// involves a wait for the shard, which by then knows whether those disks are down, and may choose less
-/// parity.
+/// Maximum number of times that a span is placed again on disks that have failed it, because too few other
+/// disks remain. Each time involves a wait for the shard, which by then knows whether those disks are down,
+/// and may choose less parity.
 const RETURNS_MAX: usize = 2;
 /// Pause after hitting a full disk, within which the shards learn that the disk is full. Until then, each
-/// further span would leave its other blocks as garbage.
+/// further span could hit the same disk, and leave its other blocks as garbage.
 const FULL_DISK_PAUSE: Duration = Duration::from_secs(2);
 /// Idle time after which a span is certified by a separate request. Normally the writer's next request
 /// certifies its last span.
 const PAUSE: Duration = Duration::from_secs(1);
-/// Maximum pause between two attempts to join a span to its file.
+/// Maximum pause between two attempts to append a staged span to its file.
 const PAUSE_MAX: Duration = Duration::from_secs(4);
 
 pub(crate) struct SpanWriter {
@@ -57,7 +58,7 @@ pub(crate) struct WrittenSpan {
     pub avoid: Vec<u64>,
 }
 
-/// How a span treats a host that is far behind.
+/// How a span's write treats a host whose transfers are far behind the others.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum SlowHostHandling {
     Avoided,
@@ -104,7 +105,8 @@ impl SpanWriter {
         Ok(WrittenSpan { proofs: outcome?, encoded, avoid })
     }
 
-    /// Abandons the span in progress, if there is one, and requests places for `encoded` instead.
+    /// Abandons the span in progress, if there is one, and asks the shard to place the blocks of `encoded`
+    /// instead.
     async fn place_instead(&self, encoded: &Encoded, blocks: &pb::NewBlocks) -> Result<WriteSpan> {
         let body = Some(pb::new_span::Body::Blocks(blocks.clone()));
         let span = Some(pb::NewSpan { offset: self.offset, size: encoded.size, crc: encoded.crc, body });
@@ -120,7 +122,7 @@ impl SpanWriter {
     }
 
     /// Restarts the span without a slow host. Returns `None` if the span needs that host, in which case its
-    /// blocks keep their places.
+    /// blocks stay on their disks.
     async fn place_around(
         &self,
         machine: &WriteSpan,
@@ -147,8 +149,8 @@ impl SpanWriter {
         let mut writing = FuturesUnordered::new();
         let mut look = pin!(sleep(LOOK_EVERY));
         machine.silent(self.shared.silent_disks());
-        // Only the first span moves away from a slow host. An eden file can list only a limited number of
-        // replaced blocks, and a long file needs them for failures.
+        // Only the first span moves its blocks away from a slow host. An unfinished (eden) file can list only
+        // a limited number of replaced blocks, and a long file needs that allowance for failed writes.
         let may_leave = self.offset == 0 && slow_host == SlowHostHandling::Avoided;
         let mut race = Race::new(&self.shared, encoded.layout);
         if may_leave {
@@ -231,9 +233,9 @@ impl SpanWriter {
         Ok(proofs)
     }
 
-    /// Certifies a span after a pause, so that the cluster includes it when counting how many losses it can
-    /// survive (SH-24). The writer certifies the span again, so a rejection only matters for a staged span,
-    /// whose predecessors may not have joined the file yet.
+    /// Certifies a span after a pause, so that the cluster includes the span when counting how many losses it
+    /// can survive (SH-24). The writer certifies the span again later, so a rejection only matters for a
+    /// staged span, whose predecessors may not have been appended to the file yet.
     pub async fn certify_later(self, certify: pb::CertifySpan, joins: Option<pb::JoinedFile>) {
         let SpanWriter { file: InodeId(file), cookie, .. } = self;
         let certify = Some(certify);

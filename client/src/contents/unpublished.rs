@@ -69,8 +69,8 @@ impl Unpublished {
         asking.await.map_err(|error| ClientError::local("files to write", std::io::Error::other(error)))?
     }
 
-    /// Adopts a file that another writer has left. The caller extends the file's deadline with a request at
-    /// the time `asked`.
+    /// Adopts an unfinished file that another writer left to be resumed. `asked` is the time of the request
+    /// with which the caller extends the file's deadline.
     pub fn again(
         shared: &Arc<ClientShared>,
         file: InodeId,
@@ -82,7 +82,7 @@ impl Unpublished {
         Ok(begun)
     }
 
-    /// Takes ownership of a file that was started before it got this writer.
+    /// Takes ownership of an unfinished file that was started on the cluster before this writer existed.
     pub fn of(
         shared: &Arc<ClientShared>,
         file: InodeId,
@@ -96,7 +96,8 @@ impl Unpublished {
         Ok(Unpublished { shared, shard: file.shard(), files, left: false, runtime })
     }
 
-    /// Makes a later drop leave the files until their deadlines, so that another process can resume them.
+    /// Marks the files as resumable. Dropping this value then leaves them on the cluster until their
+    /// deadlines, so that another process can resume them.
     pub fn leave(&mut self) {
         self.left = true;
         let mut keeper = self.shared.keeper.lock();
@@ -210,7 +211,7 @@ async fn keep(shared: Weak<ClientShared>) {
         let due = client.keeper.lock().due(client.elapsed());
         stream::iter(due).for_each_concurrent(SHARDS_IN_FLIGHT, |batch| client.extend_deadlines(batch)).await;
         let now = client.elapsed();
-        // A file that starts after this point is not due before `next`.
+        // A file that starts after this point needs no deadline extension before `next`.
         let next = client.keeper.lock().next().unwrap_or(now + KEEP_AFTER);
         drop(client);
         tokio::time::sleep(next.saturating_sub(now)).await;

@@ -25,14 +25,14 @@ const ROUND_BYTES: usize = 16 << 20;
 /// Number of attempts for a block service that does not respond, with pauses in between.
 const TRIES: u32 = 4;
 const PAUSE: Duration = Duration::from_millis(250);
-/// Maximum number of borrowers named in the report of a lost file.
+/// The report of a lost file names at most this many of the files that share its data (borrowers).
 const BORROWERS_NAMED_MAX: u32 = 16;
 
 /// A problem found in a file.
 #[derive(Debug, Clone)]
 pub struct Finding {
-    /// The offset of the span in the file that owns it, which may be a lender. `None` if the finding is about
-    /// the whole file.
+    /// The offset of the span in the file that owns it, which may be a source of shared data (a lender).
+    /// `None` if the finding is about the whole file.
     pub span: Option<u64>,
     /// The index of the block in the span, its block service, and its id; `None` if the finding is about the
     /// whole span.
@@ -106,7 +106,7 @@ impl Client {
         })
     }
 
-    /// Verifies a file without pieces. Returns the CRC of the contents, if it is known.
+    /// Verifies a file without shared ranges (pieces). Returns the CRC of the contents, if it is known.
     async fn verify_plain(
         &self,
         metadata: &Metadata,
@@ -128,8 +128,8 @@ impl Client {
         Ok(Some(sum.value))
     }
 
-    /// Verifies every span from which the file takes bytes. Then reads the file, to check that its pieces
-    /// point to the right bytes.
+    /// Verifies every span that stores bytes of the file. Then reads the file, to check that its shared
+    /// ranges (pieces) point to the right bytes.
     async fn verify_pieces(
         &self,
         file: InodeId,
@@ -159,8 +159,8 @@ impl Client {
         resolver.read_sum(0..size, &mut sum).await.map(|()| Some(sum.value))
     }
 
-    /// Adds a finding that names the borrowers, which may have lost bytes together with this file. Shards of
-    /// earlier versions reject the request.
+    /// Adds a finding that names the files that share this file's data (borrowers), since they may have lost
+    /// bytes too. Shards of earlier versions reject the request for that list.
     async fn name_borrowers(&self, file: InodeId, verified: &mut Verified) {
         let request = pb::ListLoans { lender: file.0, after_borrower: 0, limit: BORROWERS_NAMED_MAX };
         let loans = self.shared.ask_about(file, request).await.unwrap_or_default();

@@ -179,9 +179,9 @@ impl FileWriter {
         }
         let expected = self.options.size_hint.map_or(0, |size| size.saturating_sub(self.written()));
         let expected = usize::try_from(expected).unwrap_or(usize::MAX);
-        // Each reallocation copies everything into new pages, whereas pages that are never filled cost
-        // nothing. Borrowed bytes do not count, because appending one line to a long file would otherwise
-        // allocate a whole span.
+        // Grow in large steps, because each reallocation copies everything into new pages, whereas pages that
+        // are never filled cost nothing. Bytes shared with other files do not count, because appending one
+        // line to a long file would otherwise allocate a whole span.
         let own = self.eden.size() + filled as u64;
         let guessed = if own < LONG_FILE_BYTES { filled * 2 } else { span_max };
         let to_come = if expected >= more { expected } else { guessed.max(more) };
@@ -281,8 +281,8 @@ impl FileWriter {
 
     /// Reserves quota for a file of this size.
     async fn admit(&mut self, size: u64) -> Result<()> {
-        // Bytes that are being copied instead of borrowed were already admitted, and `written` counts them
-        // twice during the copy.
+        // Quota was already reserved for bytes that are being copied instead of shared, and `written` counts
+        // them twice during the copy.
         if self.composer.is_copying() {
             Ok(())
         } else {
@@ -514,8 +514,8 @@ pub(crate) fn published(result: pb::WriteResult, sum: Crc, what: &str) -> Result
 }
 
 impl Internal<'_> {
-    /// Makes the writer publish its file atomically with this version state. Returns false if the cluster
-    /// does not support that yet.
+    /// Makes the writer publish its file atomically with this version state, such as an object lock or a
+    /// legal hold. Returns false if the cluster does not support that yet.
     pub fn set_new_version(self, writer: &mut FileWriter, new: pb::NewVersion) -> bool {
         writer.eden.new_version = self.0.shared.map().has_level_0_5_0.then_some(new);
         writer.eden.new_version.is_some()

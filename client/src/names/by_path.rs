@@ -175,11 +175,11 @@ impl Client {
         self.at(options.at).list_inode(directory, options)
     }
 
-    /// Creates a directory and its missing parents. It may exist already. A reader that sees one of the new
-    /// directories sees all.
+    /// Creates a directory and its missing parents. The directory may exist already. The new directories
+    /// appear atomically, so a reader that sees one of them sees all.
     ///
     /// # Errors
-    /// `TooDeep`: more than [`MKDIR_NAMES_MAX`] are missing.
+    /// `TooDeep`: more than [`MKDIR_NAMES_MAX`] directories are missing.
     pub async fn mkdir_all(&self, path: impl AsRef<[u8]>) -> Result<InodeId> {
         self.mkdir_missing(path.as_ref(), MissingDirPermissions::Given(None)).await
     }
@@ -197,7 +197,7 @@ impl Client {
         self.mkdir_missing(path.as_ref(), MissingDirPermissions::Inherited { uid, gid, mode }).await
     }
 
-    /// All missing directories are created in one request. The parents have the default mode.
+    /// Creates all missing directories of a path in one request. The parents get the default mode.
     pub(crate) fn mkdir_missing<'a>(
         &'a self,
         path: &'a [u8],
@@ -207,7 +207,7 @@ impl Client {
             let path = ParsedPath::parse(path)?;
             let what = path.to_string();
             let inherits = matches!(new, MissingDirPermissions::Inherited { .. });
-            // Try again if another client has made or removed some of them meanwhile.
+            // Try again if another client has created or removed some of the directories in the meantime.
             let mut again = 2 * path.names.len();
             loop {
                 let want = PathWalkOptions {
@@ -329,8 +329,8 @@ impl Client {
         })
     }
 
-    /// Waits until all shard stores support the requested feature. `would` describes, for the error message,
-    /// what a leader of an earlier version would do.
+    /// Waits until all metadata daemons of the shards support the requested feature. `would` describes, for
+    /// the error message, what a leader of an earlier version would do.
     pub(crate) fn wait_for_upgrade<'a>(&'a self, would: &'a str, what: &'a str) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             fn are_known(map: &pb::ClusterMapReply) -> Option<()> {
@@ -346,7 +346,7 @@ impl Client {
         })
     }
 
-    /// Removes a file or link; its entry moves to the dead map.
+    /// Removes a file or link. Its entry moves to the directory's deleted entries (the dead map).
     pub async fn unlink(&self, path: impl AsRef<[u8]>) -> Result<()> {
         let path = ParsedPath::parse(path.as_ref())?;
         let what = path.to_string();
@@ -363,7 +363,8 @@ impl Client {
         self.at(Time::ZERO).read_link(path).await
     }
 
-    /// Returns the target of the link at which a walk ended. The walk must have requested spans.
+    /// Returns the target of the symbolic link at which a path walk ended. The walk must have requested
+    /// spans.
     pub(crate) async fn read_walked_link(&self, walked: WalkOutcome, what: &str) -> Result<Bytes> {
         if !walked.inode.is_symlink() {
             return Err(ClientError::refused(Refusal::Invalid, "not a symbolic link", what));
@@ -513,7 +514,7 @@ impl Client {
     }
 
     pub(crate) async fn set_sharing_inode(&self, directory: InodeId, share: Option<bool>) -> Result<()> {
-        // Check first, because a leader of 0.2.0 would only report an invalid request.
+        // Check the feature level first, because a leader running 0.2.0 would only report an invalid request.
         if self.cluster_map().await?.level < eggs_proto::limits::LEVEL_LOANS {
             let why = "the `share` policy cannot be used until all hosts have been upgraded";
             return Err(ClientError::Invalid(why.to_owned()));

@@ -17,7 +17,7 @@ const NAMES_BYTES_MAX: usize = 32 << 20;
 /// The memory overhead of a name in addition to its bytes.
 const BYTES_PER_NAME: usize = 48;
 
-/// Some names of one directory, in order. Clones share them.
+/// A sorted subset of the names in one directory. Clones share the same list.
 #[doc(hidden)]
 #[derive(Debug, Clone)]
 pub struct SomeNames(Arc<[Bytes]>);
@@ -27,14 +27,15 @@ impl SomeNames {
         SomeNames(names.into_iter().collect())
     }
 
-    /// Returns the names for a request that continues at `from`. `from` itself is included, since it may have
-    /// further dead entries.
+    /// Returns the names for a listing request that continues at `from`. `from` itself is included, since
+    /// that name may have further deleted entries.
     pub(crate) fn wanted(&self, from: &Bytes) -> pb::NamesWanted {
         let rest = &self.0[self.0.partition_point(|name| name < from)..];
         pb::NamesWanted { names: rest.iter().take(LISTED_NAMES_MAX).cloned().collect() }
     }
 
-    /// Makes the last page of the `wanted` names look like any other page, if more names follow.
+    /// Marks the shard's last page for the `wanted` names as having more pages, if further names remain to be
+    /// requested.
     pub(crate) fn extend_page(&self, wanted: Option<&pb::NamesWanted>, reply: &mut pb::ListReply) {
         let last = wanted.and_then(|wanted| wanted.names.last());
         if let Some(last) = last.filter(|&last| !reply.more && Some(last) != self.0.last()) {
@@ -72,7 +73,8 @@ impl ChangedNamesCollector {
             };
             let changed = match client.shared.ask_about(directory, op).await {
                 Ok(reply) => reply.changed,
-                // Either the full listing would be refused too, or the caller may see only the history.
+                // Treat a refusal as "changes unknown". Either the full listing would be refused too, or the
+                // caller may only see the directory's history.
                 Err(error) if error.refusal().is_some() => None,
                 Err(error) => return Err(error),
             };

@@ -175,10 +175,11 @@ impl Directory {
                 }
                 let op = pb::Mkdir { parent, name, attributes, more };
                 match self.client.shared.crossdir_make(op, placing).await? {
-                    // The reply has the time at which the directory was linked, which is slightly later than
-                    // its creation time.
+                    // Ignore the time in the reply, because it is when the directory was linked, which is
+                    // slightly later than its creation time.
                     Ok(reply) => break Made { inode: InodeId(reply.inode), at: None },
-                    // The coordinator does not know yet that all hosts are upgraded.
+                    // The coordinator does not know yet that all hosts are upgraded, so set the extra
+                    // attributes in a separate request afterwards.
                     Err(error)
                         if with_name.is_some() && error.code == CrossdirError::UnsupportedVersion.code() =>
                     {

@@ -16,7 +16,8 @@ use crate::{Client, View};
 
 /// Minimum number of needed names for which a directory is listed. Fewer names are looked up individually.
 const LIST_FROM: usize = 8;
-/// If fewer than one in this many entries of a page were needed, the other names are looked up one by one.
+/// If fewer than one in this many entries of a listing page were needed, the listing stops and the remaining
+/// names are looked up one by one.
 const WANTED_PER_PAGE_MIN: usize = 16;
 const PAGE: u32 = 1024;
 /// Maximum number of concurrent lookups.

@@ -78,8 +78,8 @@ impl Client {
         })
     }
 
-    /// Returns the policies that apply to the dead entries of a directory. A removed directory inherits from
-    /// its last parent.
+    /// Returns the policies that apply to the deleted entries of a directory. A removed directory inherits
+    /// from its last parent.
     pub(crate) fn policies_of_history(&self, directory: InodeId) -> BoxFuture<'_, Result<Policies>> {
         Box::pin(async move {
             let mut lineage = Lineage::of(directory);
@@ -105,7 +105,8 @@ impl Client {
     }
 
     /// Returns the name of `directory` in `parent`. Falls back to listing the parent only if the direct
-    /// lookup fails, which happens above a user's grants and when there are no totals.
+    /// lookup fails, which happens above the directories granted to a user, and when the shard has no
+    /// directory totals.
     async fn name_in(&self, parent: InodeId, directory: InodeId) -> Result<Option<Bytes>> {
         match self.child_in(parent, directory).await {
             Ok(Some(child)) if !child.dead => Ok(Some(child.name)),

@@ -19,8 +19,8 @@ use crate::names::removals::Removals;
 use crate::names::walk::{PathWalkOptions, WalkStart};
 use crate::types::{Entry, ListOptions, Metadata};
 
-/// A directory listing. Entries are sorted bytewise by name. In the dead map, the dead entries of one name
-/// are sorted by time of death.
+/// A directory listing. Entries are sorted bytewise by name. In a listing of deleted entries, the entries of
+/// one name are sorted by deletion time.
 #[derive(Debug)]
 pub struct Listing {
     client: Client,
@@ -68,7 +68,7 @@ const STATS_IN_FLIGHT: usize = 32;
 impl Listing {
     pub(crate) fn new(client: &Client, directory: InodeId, options: ListOptions, what: Arc<str>) -> Listing {
         let after_name = options.after.clone();
-        // Start after all dead entries of that name.
+        // Start after all deleted entries of the start name.
         let after_died_at = if options.dead && !after_name.is_empty() { u64::MAX } else { 0 };
         Listing {
             client: client.clone(),
@@ -114,15 +114,15 @@ impl Listing {
     }
 
     /// Lists names that are locked by a move as they were before the move, without [`Entry::metadata`]. By
-    /// default, the coordinator is asked whether the move has happened, and a listing of the dead map waits
-    /// until the moved names have arrived there.
+    /// default, the coordinator is asked whether the move has happened, and a listing of deleted entries
+    /// waits until the old names of such moves are among those entries.
     #[must_use]
     pub fn without_asking_about_moves(self) -> Listing {
         Listing { only_settled: true, ..self }
     }
 
-    /// Reports the link inode as the target of a hard link, as the dead map does, instead of the version that
-    /// the link points to.
+    /// Reports the link inode as the target of a hard link, as a listing of deleted entries does, instead of
+    /// the version that the link points to.
     #[doc(hidden)]
     #[must_use]
     pub fn with_links(self) -> Listing {
@@ -130,32 +130,32 @@ impl Listing {
     }
 
     /// Limits the listing to the given names. Hosts running 0.3.0 do not support this, so use it only after
-    /// an index query has been answered.
+    /// the shard has answered a query of its index of changed names.
     #[doc(hidden)]
     #[must_use]
     pub fn only(self, only: Option<SomeNames>) -> Listing {
         Listing { only, ..self }
     }
 
-    /// Includes S3 delete markers in a listing of the dead map. They look like deleted empty files, and
-    /// cannot be undeleted.
+    /// Includes S3 delete markers in a listing of deleted entries. The markers look like deleted empty files,
+    /// and cannot be undeleted.
     #[doc(hidden)]
     #[must_use]
     pub fn with_markers(self) -> Listing {
         Listing { with_markers: true, ..self }
     }
 
-    /// Lists the dead entries of each name newest first. Hosts running 0.3.0 do not support this, so use it
-    /// only under versioning.
+    /// Lists the deleted entries of each name newest first. Hosts running 0.3.0 do not support this, so use
+    /// it only in directories with versioning.
     #[doc(hidden)]
     #[must_use]
     pub fn newest_first(self) -> Listing {
-        // In reverse order, the position after all dead entries of a name is the oldest instant.
+        // In reverse order, the position after all deleted entries of a name is the oldest instant.
         let after_died_at = if self.after_died_at == u64::MAX { 0 } else { self.after_died_at };
         Listing { newest_first: true, after_died_at, ..self }
     }
 
-    /// Includes the dead entries of the start name ([`ListOptions::after`]) that come after `died_at` in
+    /// Includes the deleted entries of the start name ([`ListOptions::after`]) that come after `died_at` in
     /// listing order. Call this after [`Listing::newest_first`].
     #[doc(hidden)]
     #[must_use]
@@ -211,7 +211,7 @@ impl Listing {
         })
     }
 
-    /// Like [`Listing::next_page`], but also returns the login that ended each dead entry, as in
+    /// Like [`Listing::next_page`], but also returns the login that deleted or replaced each entry, as in
     /// [`Version::ended_by`](crate::Version::ended_by). Do not mix calls to this method and
     /// [`Listing::next`].
     pub fn next_page_with_logins(&mut self) -> BoxFuture<'_, Result<Option<WithLogins>>> {
@@ -379,19 +379,19 @@ impl Listing {
         })
     }
 
-    /// Waits until names that were moved away, and belong in this page of the dead map, have arrived there. A
-    /// move is acknowledged while its old name is still a locked entry of the living map (XD-12).
+    /// Waits until the old names of moved entries that belong in this page have been recorded as deleted. A
+    /// move is acknowledged while its old name is still a locked live entry (XD-12).
     async fn await_moves(&self, page: &pb::ListReply) -> Result<()> {
         let last = page.entries.last().map_or(&page.looked_at, |entry| (&entry.name).max(&page.looked_at));
         let prefix = self.options.prefix.clone();
-        // A listing that starts partway through the dead entries of a name includes that name.
+        // A listing that starts partway through the deleted entries of a name includes that name.
         let after = if self.after_name == prefix { Bytes::new() } else { self.after_name.clone() };
         let options = ListOptions { prefix, after, ..ListOptions::default() };
         let mut living =
             Listing::new(&self.client, self.directory, options, self.what.clone()).with_locked_names();
         while !living.ended && (!page.more || living.after_name < last) {
             let page = match living.fetch_listed().await {
-                // A removed directory has only a dead map.
+                // A removed directory has only deleted entries, and no live ones to wait for.
                 Err(error) if error.is_not_found() => break,
                 page => page?,
             };
@@ -451,9 +451,8 @@ impl Listing {
         }))
     }
 
-    /// Fetches the attributes that are missing from the page: those of inodes on other shards and of
-    /// exchanged entries. Also replaces the targets of living hard links with the versions that they point
-    /// to.
+    /// Fetches the attributes that the page lacks, for inodes on other shards and for exchanged entries. Also
+    /// replaces the targets of live hard links with the versions that they point to.
     async fn complete(&self, page: &mut [DetailedEntry]) -> Result<()> {
         let keeps_links = self.keeps_links || self.options.dead;
         let passes_links = !keeps_links && !self.only_settled && !self.assume_locked_present;
@@ -484,7 +483,7 @@ impl Listing {
     }
 }
 
-/// Returns the sort key of a position in a listing. A `died_at` of 0 sorts after all dead entries of the
+/// Returns the sort key of a position in a listing. A `died_at` of 0 sorts after all deleted entries of the
 /// name.
 fn place(name: &Bytes, died_at: u64, newest_first: bool) -> (&Bytes, u64) {
     (name, if died_at == 0 || newest_first { u64::MAX - died_at } else { died_at })

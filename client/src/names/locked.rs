@@ -64,7 +64,7 @@ impl MoveOutcomes {
                 LockedNameState::There
             }
             pb::MoveOutcome::MoveOver => {
-                // Back off: a replica that has not seen the move yet will catch up.
+                // Back off and retry, because a replica that has not seen the move finish yet will catch up.
                 if !self.deadline.sleep(self.backoff.pause(entropy())).await {
                     return Err(ClientError::protocol("a name is still locked by a finished move"));
                 }

@@ -1,8 +1,9 @@
-//! Checks that keep versions at their S3 keys under the policy `object-lock` (ADR 0081).
+//! Checks that prevent file versions from being moved away from their S3 keys under the policy `object-lock`
+//! (ADR 0081).
 //!
-//! Moving a directory moves all its versions, and its shard does not know whether any of them is locked. So
-//! every move, undelete and `publish` runs these checks. For clients that skip them, the shards and the
-//! coordinator run them through the registry.
+//! Moving a directory moves all its versions, and the directory's shard does not know whether any of them is
+//! locked. So every move, undelete and `publish` runs these checks. For clients that skip them, the shards
+//! and the coordinator run the checks through the registry.
 
 use eggs_proto::names::MOVING;
 use eggs_proto::retention::Lifetime;
@@ -43,7 +44,7 @@ pub(crate) fn refusal(rule: &str, what: &str) -> ClientError {
 }
 
 impl<'a> Internal<'a> {
-    /// Checks, on behalf of the registry, that `op` leaves locked versions at their keys.
+    /// Checks, on behalf of the registry, that `op` does not move locked versions away from their S3 keys.
     pub fn check_keeps_keys(self, op: &'a pb::AllowMove) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let [directory, target, new_directory] = [op.directory, op.target, op.new_directory].map(InodeId);
@@ -65,8 +66,9 @@ impl<'a> Internal<'a> {
             if is_copy(&op.name) && directory == new_directory {
                 Ok(())
             } else {
-                // Use an explicit instant. Listing the present would wait for the client that holds the
-                // directory, whose release may be queued behind this move.
+                // Use an explicit instant. Listing the present would wait for the client that has a write
+                // delegation on the directory, and the release of that delegation may be queued behind this
+                // move.
                 self.0.stat_inode(target).await?;
                 self.0.check_not_pinned(directory, target, self.0.now(), "").await
             }
@@ -74,8 +76,8 @@ impl<'a> Internal<'a> {
     }
 }
 
-/// Returns whether `name` is the temporary name of a copy. A move from another area ends by renaming such a
-/// copy.
+/// Returns whether `name` is the temporary name of a copy. A move from another access area ends by renaming
+/// such a copy.
 fn is_copy(name: &[u8]) -> bool {
     name.starts_with(MOVING.as_bytes())
 }
@@ -100,8 +102,8 @@ impl Client {
         })
     }
 
-    /// Rejects moving a directory that is below a directory with `object-lock`, unless it has no entries,
-    /// living or dead. Sends no request where that policy does not apply.
+    /// Rejects moving a directory that is below a directory with `object-lock`, unless the moved directory
+    /// has no entries, live or deleted. Sends no request where that policy does not apply.
     pub(crate) async fn check_may_move(&self, leaving: DepartingEntry<'_>, what: &str) -> Result<()> {
         if is_copy(leaving.name) || !leaving.inode.is_directory() || !has_object_lock(leaving.policies) {
             return Ok(());
@@ -159,8 +161,8 @@ impl Client {
             }
             let mut living =
                 self.list_inode(directory, ListOptions { at, page: 1, ..ListOptions::default() });
-            // Check the living map first, so that an entry that is deleted in between is still found in the
-            // dead map.
+            // Check the live entries first, so that an entry that is deleted between the two checks is still
+            // found among the deleted entries.
             Ok(living.next().await?.is_some() || self.has_dead_entries(directory).await?)
         })
     }

@@ -88,8 +88,8 @@ impl Removals {
         );
     }
 
-    /// Records that a request sent at `asked` found the directories `below` in `parent`. They can be trusted
-    /// for as long as the parent and that reply.
+    /// Records that a request sent at `asked` found the directories `below` in `parent`. They count as free
+    /// of removal marks as of the parent's last check or `asked`, whichever is earlier.
     pub fn record_subdirectories(
         &self,
         parent: InodeId,
@@ -163,8 +163,8 @@ impl Client {
             if let Some(began) = removal_start_time(&metadata, Time::ZERO..=Time::MAX) {
                 let is_recent = self.now().since(began) < REMOVAL_MARK_TTL;
                 match self.entry_of(parent, directory).await? {
-                    // A directory that got its name after the mark was set has been undeleted or rescued, so
-                    // the mark is stale.
+                    // A directory that got its name after the removal mark was set has been undeleted or
+                    // moved to safety, so the mark is stale.
                     Some(entry) if entry.created_at > began => {}
                     Some(entry) if entry.name.ends_with(REPLACED) => return Ok(RemovalState::Gone),
                     Some(_) if !is_recent => {}

@@ -189,8 +189,8 @@ impl Client {
                 }
                 self.check_may_move(leaving(&first, &name), one_text).await?;
                 self.check_may_move(leaving(&second, &other_name), other_text).await?;
-                // Skip the expiry check for `publish`, which passes the expected inodes and has already
-                // handed the policies over.
+                // Skip the check of expiry policies for `publish`, which passes the expected inodes and has
+                // already transferred the policies to the new directory.
                 if expected.is_none() {
                     self.check_expiry_stays(
                         leaving(&first, &name),

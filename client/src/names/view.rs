@@ -19,9 +19,10 @@ use crate::{Client, Directory};
 
 /// The tree as it was at one instant ([`Client::at`]).
 ///
-/// Names, contents, sizes and checksums are exactly those of that instant. So are the other attributes,
-/// unless they have changed very often since and no snapshot covers the instant ([`Metadata::is_later`]).
-/// Policies, access times and the parents of directories are always the current ones.
+/// Names, contents, sizes and checksums are exactly as they were at that instant. The other attributes are
+/// too, unless they have changed very often since and no snapshot covers the instant
+/// ([`Metadata::is_later`]). Policies, access times and the parents of directories are always the current
+/// ones.
 #[derive(Debug, Clone)]
 pub struct View {
     pub(crate) client: Client,
@@ -46,7 +47,7 @@ impl Client {
     }
 }
 
-/// Sets the instant of a listing. The dead map is always read in its current state.
+/// Sets the instant of a listing. Deleted entries (the dead map) are always listed in their current state.
 fn options_at(at: Time, options: ListOptions) -> ListOptions {
     ListOptions { at: if options.dead { Time::ZERO } else { at }, ..options }
 }

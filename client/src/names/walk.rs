@@ -66,7 +66,7 @@ pub(crate) struct WalkOutcome {
     pub created_at: Time,
     pub version: Option<pb::VersionState>,
     pub key_state: Option<pb::KeyState>,
-    /// The latest `created_at` of all traversed edges.
+    /// The latest `created_at` of all traversed directory entries.
     pub named_at: Time,
     pub attributes: Option<pb::Attributes>,
     pub spans: Vec<pb::Span>,
@@ -99,8 +99,8 @@ impl WalkStart {
 }
 
 impl WalkOutcome {
-    /// Returns the target of the last edge, for requests that modify the edge. For a hard link, this is the
-    /// link inode.
+    /// Returns the target of the last directory entry (edge), for requests that modify that entry. For a hard
+    /// link, this is the link inode.
     pub fn target(&self) -> InodeId {
         self.link.unwrap_or(self.inode)
     }
@@ -193,7 +193,8 @@ impl Client {
     ) -> BoxFuture<'a, Result<WalkOutcome>> {
         Box::pin(async move {
             let (mut start, mut path, mut first) = (Cow::Borrowed(start), path, first);
-            // Number of trailing components of the path that do not come from a link's target.
+            // Number of trailing components that come from the caller's path, and not from a symbolic link's
+            // target.
             let mut own = path.names.len();
             for _ in 0..=LINKS_MAX {
                 let (walked, consumed) = self.walk_to_link(&start, &path, want, what, first.take()).await?;

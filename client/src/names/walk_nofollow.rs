@@ -1,5 +1,5 @@
-//! A walk that does not follow symbolic links, and reports where it stopped. The S3 gateway uses it to look
-//! up keys.
+//! A path walk that does not follow symbolic links, and reports where it stopped. The S3 gateway uses it to
+//! look up keys.
 
 use bytes::Bytes;
 use eggs_client_core::versions::KeyVersion;
@@ -30,14 +30,15 @@ pub struct Reached {
     pub areas: Vec<u64>,
     /// The last edge (directory entry), if it points to a file. For a hard link, its target is the link.
     pub entry: Option<pb::Entry>,
-    /// The key state of the last edge.
+    /// How the inode of the last directory entry arrived at its S3 key.
     pub(crate) key_state: pb::KeyState,
     /// The spans of `inode`, if they were requested.
     pub(crate) opened: Option<(pb::Opened, String)>,
 }
 
 impl Reached {
-    /// Returns the file as the living version of its key. The result is meaningless after a historical walk.
+    /// Returns the file as the current version of its S3 key. The result is meaningless after a historical
+    /// walk.
     pub fn version(&self) -> Option<KeyVersion> {
         let entry = self.entry.clone()?;
         Some(KeyVersion::of(self.directory.versioned().as_ref(), self.directory.inode, entry))

@@ -21,11 +21,12 @@ use crate::types::{AttributeChanges, Death, Entry, ListOptions, Resolved};
 
 /// A removal that was interrupted and restarted within this time counts as one removal.
 const REMOVAL_RESUME_WINDOW: Duration = Duration::from_secs(3600);
-/// Maximum gap between deaths that count as part of the same removal ([`Client::removal_began`]).
+/// Maximum gap between deletions that count as part of the same recursive removal
+/// ([`Client::removal_began`]).
 const REMOVAL_GAP_MAX: Duration = Duration::from_secs(60);
 
 impl Death {
-    /// Converts a dead entry of `directory`. Returns `None` for a living entry.
+    /// Converts a deleted entry of `directory` to a deletion record. Returns `None` for a live entry.
     pub fn of(directory: InodeId, entry: &Entry) -> Option<Death> {
         Some(Death {
             directory,
@@ -60,7 +61,8 @@ impl Client {
     /// in the present if `at` is unset.
     ///
     /// # Errors
-    /// Fails if the parent directory did not exist at that instant. A name without deaths is not an error.
+    /// Fails if the parent directory did not exist at that instant. A name that was never deleted or replaced
+    /// is not an error.
     pub async fn list_deaths(&self, path: impl AsRef<[u8]>, at: Time) -> Result<Deaths> {
         let (directory, name, _) = self.place_of(path.as_ref(), at).await?;
         let options = ListOptions { dead: true, prefix: name.clone(), ..ListOptions::default() };
@@ -82,8 +84,9 @@ impl Client {
         Ok((walked.inode, name, what))
     }
 
-    /// Returns the death that an undelete of `path` should undo. If `at` is set, this is the death of the
-    /// entry that existed at that instant. Otherwise it is the newest death that still owns its inode.
+    /// Returns the deletion that an undelete of `path` should undo. If `at` is set, this is the deletion of
+    /// the entry that existed at that instant. Otherwise it is the newest deleted entry that still owns its
+    /// inode.
     ///
     /// # Errors
     /// - `NotFound` if nothing was deleted at this path.
@@ -120,8 +123,8 @@ impl Client {
         Ok(death)
     }
 
-    /// Returns the most recent death of a directory, whatever path it had. This reads all dead entries of its
-    /// last parent.
+    /// Returns the most recent deletion of a directory, whatever path it had. This reads all deleted entries
+    /// of its last parent.
     ///
     /// # Errors
     /// `NotFound` if the directory was purged, or has never lost a name.
@@ -149,8 +152,8 @@ impl Client {
         last.ok_or_else(missing)
     }
 
-    /// Builds the error for a name that has no deaths. If its deaths may have been purged or collected, the
-    /// error also states since when history is complete.
+    /// Builds the error for a name that has no recorded deletions. If its deletions may have been purged or
+    /// garbage collected, the error also states since when history is complete.
     async fn no_death(&self, directory: InodeId, name: Bytes, what: &str) -> ClientError {
         let reason = "nothing of that name was deleted here";
         // Probe the first nanosecond of 1970, when no names existed. A directory that has lost history
@@ -165,8 +168,9 @@ impl Client {
         }
     }
 
-    /// Restores the target of `death` under an unused name. The target is alive again from now on. A
-    /// directory is restored empty, with its dead entries. Returns when the new name was created.
+    /// Restores the target of the deleted entry `death` under an unused name. The target is alive again from
+    /// now on. A directory is restored empty, but keeps its deleted entries. Returns when the new name was
+    /// created.
     ///
     /// # Errors
     /// - `NotOwned` if the target was moved away, or has been undeleted since.
@@ -252,8 +256,8 @@ impl Client {
         self.set_attributes_inode(directory.inode, changes).await
     }
 
-    /// Clears the mark of a removal that began no later than `began`, unless the directory has been removed
-    /// by now.
+    /// Clears the directory's "removal in progress" mark if the removal began no later than `began`, unless
+    /// the directory has been removed by now.
     pub(crate) async fn cancel_removal(&self, directory: InodeId, began: Time) -> Result<()> {
         let metadata = self.stat_inode(directory).await?;
         if metadata.parent.is_none_or(InodeId::is_null)
@@ -269,10 +273,10 @@ impl Client {
         .await
     }
 
-    /// Returns the start of the removal that ended with this death of a directory. If the start was not
-    /// recorded ([`Client::begin_removal`]), it is estimated by going back from that death: the last deaths
-    /// of names in and below the directory belong to one removal as long as they follow one another within a
-    /// minute.
+    /// Returns the start of the recursive removal that ended with this deletion of a directory. If the start
+    /// was not recorded ([`Client::begin_removal`]), it is estimated by going back in time from that
+    /// deletion: the last deletions of the names in and below the directory belong to one removal as long as
+    /// they follow one another within a minute.
     #[doc(hidden)]
     pub async fn removal_began(&self, death: &Death) -> Result<Time> {
         let metadata = self.stat_inode(death.target).await?;
@@ -302,7 +306,7 @@ impl Client {
     #[doc(hidden)]
     pub async fn undone_removal(&self, path: impl AsRef<[u8]>) -> Result<Option<(InodeId, Time, Time)>> {
         let directory = self.stat(path.as_ref()).await?;
-        // Skip files, whose names can have millions of deaths.
+        // Skip files, whose names can have millions of deleted entries.
         if !directory.is_directory() {
             return Ok(None);
         }
@@ -317,7 +321,7 @@ impl Client {
         Ok(removal)
     }
 
-    /// Collects the last death of each name in a directory that was itself removed at `died_at`.
+    /// Collects the last deletion of each name in a directory that was itself removed at `died_at`.
     async fn removal_of(&self, directory: InodeId, died_at: Time) -> Result<RemovalTrace> {
         let options = ListOptions { dead: true, until: died_at.next(), ..ListOptions::default() };
         let mut listing = self.list_inode(directory, options);
@@ -345,15 +349,15 @@ impl Client {
 /// The state of one directory while its removal is traced back in time.
 #[derive(Debug)]
 struct RemovalTrace {
-    /// The deaths that have not been examined yet, oldest first.
+    /// The deletions that have not been examined yet, oldest first.
     deaths: Vec<(Time, InodeId)>,
     /// The earliest known start of the removal.
     began: Time,
 }
 
 impl RemovalTrace {
-    /// Goes back to the next subdirectory that was deleted as part of the removal. Returns `None` once there
-    /// is a gap of more than a minute between deaths.
+    /// Goes back in time to the next subdirectory that was deleted as part of the removal. Returns `None`
+    /// once there is a gap of more than a minute between deletions.
     fn next_directory(&mut self) -> Option<(Time, InodeId)> {
         while let Some((died_at, target)) = self.deaths.pop() {
             if self.began.since(died_at) > REMOVAL_GAP_MAX {
@@ -369,7 +373,7 @@ impl RemovalTrace {
     }
 }
 
-/// The deaths of one name, oldest first.
+/// The deletions and replacements (deaths) of one name, oldest first.
 #[derive(Debug)]
 pub struct Deaths {
     listing: Listing,
@@ -392,7 +396,8 @@ impl Deaths {
     pub async fn next(&mut self) -> Result<Option<Death>> {
         // The listing is by prefix, but longer names sort after the exact name.
         let entry = match self.listing.next().await {
-            // The name of an area is in a directory that the area's users may only traverse.
+            // The top directory of an access area has its name in a parent that the area's users may only
+            // traverse, not list.
             Err(error) if error.is_outside_grants() => None,
             entry => entry?.filter(|entry| entry.name == self.name),
         };
@@ -400,8 +405,7 @@ impl Deaths {
     }
 }
 
-/// Finds the last death of each name in a listing of the dead map, that is, the entry that was last deleted
-/// or replaced under that name.
+/// Finds the entry that was last deleted or replaced under each name, in a listing of deleted entries.
 #[derive(Debug)]
 pub struct LastDeaths {
     directory: InodeId,
@@ -413,15 +417,15 @@ impl LastDeaths {
         LastDeaths { directory, last: None }
     }
 
-    /// Processes the next entry. If its name differs from the previous entry's, returns the last death of the
-    /// previous name.
+    /// Processes the next entry. If its name differs from the previous entry's, returns the last deletion of
+    /// the previous name.
     pub fn next(&mut self, entry: &Entry) -> Option<Death> {
         let before = self.last.take();
         self.last = Death::of(self.directory, entry);
         before.filter(|before| before.name != entry.name)
     }
 
-    /// Returns the last death of the final name in the listing.
+    /// Returns the last deletion of the final name in the listing.
     pub fn end(&mut self) -> Option<Death> {
         self.last.take()
     }

@@ -1,5 +1,5 @@
-//! Determines whether an undelete gives an entry a different path. Under the policy `versioning`, this takes
-//! versions away from their keys (ADR 0080).
+//! Determines whether an undelete gives an entry a different path. Under the policy `versioning`, such an
+//! undelete takes versions away from their S3 keys (ADR 0080).
 
 use bytes::Bytes;
 use eggs_proto::InodeId;
@@ -33,8 +33,8 @@ impl Client {
         })
     }
 
-    /// Returns whether the dead entry had the same path as `name` in `directory`. Its ancestors may have been
-    /// removed and recreated since.
+    /// Returns whether the deleted entry had the same path as `name` in `directory`. The entry's ancestors
+    /// may have been removed and recreated since.
     async fn had_path(&self, death: &Death, mut directory: InodeId, name: &[u8]) -> Result<bool> {
         let mut death = death.clone();
         let mut name = Bytes::copy_from_slice(name);

@@ -17,13 +17,13 @@ use crate::names::by_path::{done_at, is_changed, link_reply};
 use crate::types::{Death, MoreAttributes, NewAttributes, Replace};
 use crate::{Client, Directory};
 
-/// Maximum number of times that a drop is planned while other clients keep changing the key. Each retry means
-/// that another client has made progress.
+/// Maximum number of times that the deletion (drop) of a version is planned while other clients keep changing
+/// the key. Each retry means that another client has made progress.
 const TRIES_MAX: usize = 64;
-/// Maximum number of operations needed to delete one key: two unlinks and a marker.
+/// Maximum number of operations needed to delete one S3 key: two unlinks and a delete marker.
 const OPS_PER_KEY_MAX: usize = 3;
-/// Maximum number of rounds of page reads when searching for hidden versions after a write. Older versions
-/// stay hidden.
+/// Maximum number of rounds of page reads when searching for `null` versions that a write has hidden. Older
+/// versions that the search does not reach stay hidden.
 const HIDDEN_READS_MAX: usize = 16;
 
 /// A new delete marker.
@@ -39,8 +39,8 @@ pub struct Marked {
 pub enum Dropped {
     Missing,
     Done(Box<KeyVersion>),
-    /// The drop would restore a version in this removed directory, whose path has no living directory. The
-    /// caller must undelete the directory or create a new one, and retry.
+    /// Deleting the version would restore an older version in this removed directory, whose path has no live
+    /// directory. The caller must undelete the directory or create a new one, and retry.
     NeedsDirectory(InodeId),
 }
 
@@ -61,7 +61,7 @@ fn is_expected(version: &KeyVersion, expected: Option<InodeId>) -> bool {
 }
 
 impl Directory {
-    /// Deletes the keys that have `names` as their first names. Each key is deleted in one write together
+    /// Deletes the S3 keys whose primary (first) names are `names`. Each key is deleted in one write together
     /// with its delete marker. The results are in the order of `names`.
     #[doc(hidden)]
     pub fn delete_with_markers<'a>(
@@ -117,8 +117,8 @@ impl Directory {
         })
     }
 
-    /// Puts the delete marker under the key's second name if the first name is taken by something other than
-    /// a file.
+    /// Puts the delete marker under the S3 key's alternate (second) name if the primary name is taken by
+    /// something other than a file.
     async fn mark_under_second_name(
         &self,
         name: &Bytes,
@@ -134,8 +134,8 @@ impl Directory {
         again.finish()
     }
 
-    /// Interprets `answers`, which holds the results of the unlinks followed by the result of adding the
-    /// marker. The marker fails if a file was not unlinked.
+    /// Interprets `answers`, which contains the results of the unlinks followed by the result of adding the
+    /// delete marker. Adding the marker fails if a file was not unlinked.
     fn deletion_of(&self, name: &Bytes, mut answers: Vec<pb::WriteResult>) -> Deletion {
         let what = self.what(name);
         let id = |(reply, _): (pb::LinkReply, Time)| {
@@ -147,15 +147,16 @@ impl Directory {
 }
 
 impl<'a> Internal<'a> {
-    /// Deletes one version of the key whose first name is `name`. If it was the latest version, the previous
-    /// file becomes current again. History is not changed.
+    /// Deletes one version of the S3 key whose primary (first) name is `name`. If that was the latest
+    /// version, the previous file becomes current again. History is not changed.
     ///
-    /// The id `null` passes from one file to the next. If `expected` is set, a version whose entry has a
-    /// different target counts as missing.
+    /// The version id `null` refers to different files over time. If `expected` is set, a version whose entry
+    /// has a different target therefore counts as missing.
     ///
     /// # Errors
     /// - `PermissionDenied` if the version is locked.
-    /// - `Exists` if the version is an implied marker whose file cannot be restored.
+    /// - `Exists` if the version is an implied delete marker (a deletion that left no marker) whose file
+    ///   cannot be restored.
     /// - `NotFound` or `Changed` if other clients have removed the directory, or keep changing the key.
     pub fn drop_version(
         self,
@@ -207,8 +208,8 @@ impl<'a> Internal<'a> {
         })
     }
 
-    /// Drops the stand-in copy of `original` if it shows up as a version of its own. This happens when
-    /// another client dropped the original while the copy was being written.
+    /// Deletes the copy that was written to replace `original`, if the copy shows up as a separate version.
+    /// This happens when another client deleted the original while the copy was being written.
     async fn drop_stray_copy(self, place: &KeyPlace, name: &Bytes, original: &KeyVersion) -> Result<()> {
         let latest = self.find_version(place, name, None).await?;
         match latest
@@ -235,7 +236,8 @@ impl<'a> Internal<'a> {
             let what = String::from_utf8_lossy(name).into_owned();
             for op in planner.drop_hidden(&versions.reader) {
                 let sent = self.0.send_drop(&op, &what).await;
-                // If another client has changed the key, that client drops the version.
+                // If another client has changed the key, that client deletes the hidden version, so ignore
+                // the error.
                 if !is_changed(&sent) {
                     sent?;
                 }
@@ -246,8 +248,8 @@ impl<'a> Internal<'a> {
 }
 
 impl KeyPlace {
-    /// Plans the drop of a version. A version that another client restores concurrently may be missed, so a
-    /// miss can trigger a second search.
+    /// Plans the deletion (drop) of a version. A version that another client restores concurrently may be
+    /// missed, so a miss can trigger a second search.
     async fn plan_drop(&self, name: &Bytes, id: VersionId) -> Result<(Plan, Option<KeyVersion>)> {
         let mut versions = self.versions_up_to(name, id);
         match versions.plan(id).await? {
@@ -277,7 +279,7 @@ impl Client {
         Ok(Dropped::Done(Box::new(version)))
     }
 
-    /// Writes a stand-in copy, at the key, of a version whose file cannot be restored.
+    /// Writes a copy of a version to its S3 key, as a substitute for a file that cannot itself be restored.
     async fn stand_in(&self, version: &KeyVersion, directory: InodeId, name: &Bytes) -> Result<()> {
         let directory = self.directory_inode(directory).await?;
         let source = self.open_version(version).await?;
@@ -296,7 +298,7 @@ impl Client {
         writer.finish().await.map(drop)
     }
 
-    /// Executes a drop plan. `left` is the newest version that remains.
+    /// Executes the plan for deleting (dropping) a version. `left` is the newest version that remains.
     async fn execute_drop_plan(&self, plan: &Dropping, left: Option<&KeyVersion>, what: &str) -> Result<()> {
         let mut is_dropped = false;
         let sent = async {
@@ -319,14 +321,16 @@ impl Client {
             self.undelete(&death, InodeId(op.new_directory), &op.new_name).await.map(drop)
         };
         match sent.await {
-            // Only the second step was rejected, so the newest version stays under an implied marker.
+            // The version was deleted, and only restoring the newest remaining version was rejected. That
+            // version stays hidden under an implied delete marker.
             Err(error) if is_dropped && error.refusal().is_some() => Ok(()),
             sent => sent,
         }
     }
 
-    /// Sends a drop so that deleting a file succeeds even if its tree is over quota. If restoring the
-    /// previous version would exceed a quota, that version stays under an implied marker.
+    /// Sends the deletion (drop) of a version in such a way that it succeeds even if the tree is over quota.
+    /// If restoring the previous version would exceed a quota, that version stays hidden under an implied
+    /// delete marker.
     async fn drop_within_quota(&self, op: &pb::DropVersion, what: &str) -> Result<()> {
         let unlinks = op.unlinked().is_some();
         match self.send_drop(op, what).await {

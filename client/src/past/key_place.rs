@@ -17,14 +17,15 @@ use crate::types::{Death, ListOptions};
 use crate::upkeep::Upkeep;
 use crate::{Client, Directory, Reached};
 
-/// Maximum number of pages of a name's dead entries that are searched for directories. A file may have been
-/// deleted a million times under the same name.
+/// Maximum number of pages of a name's deleted entries that are searched for directories. A file may have
+/// been deleted a million times under the same name.
 const PAGES_MAX: usize = 64;
 
 /// The current and former directories of one path below a bucket.
 #[derive(Debug, Clone)]
 pub struct KeyPlace {
-    /// The directories of the path. If none is living, the versioning comes from the nearest living ancestor.
+    /// The current and former directories at the path. If the path has no live directory, the versioning
+    /// settings come from the nearest live ancestor.
     pub place: Place,
     pub living: Option<Directory>,
     pub(super) client: Client,
@@ -108,7 +109,7 @@ impl KeyPlace {
         KeyPlace { living: Some(directory.clone()), ..KeyPlace::of(&directory.client, &place) }
     }
 
-    /// Returns the place of the child path `name`.
+    /// Returns the current and former directories at the child path `name`.
     pub fn below<'a>(&'a self, name: &'a Bytes) -> BoxFuture<'a, Result<KeyPlace>> {
         Box::pin(async move {
             let (reached, former) = try_join(self.living_below(name), self.former_below(name)).await?;
@@ -147,12 +148,14 @@ impl KeyPlace {
         })
     }
 
-    /// Extends the claims of stays to the time before their directories arrived, if they came from an
-    /// unversioned location, where no key showed their files.
+    /// Extends the period that deleting a version covers in each directory (its claim) back to before the
+    /// directory was moved to this path. Applies only to directories that came from an unversioned location,
+    /// where no S3 key showed their files.
     pub(super) async fn claim_unversioned_times(&mut self) -> Result<()> {
         let upkeep = Upkeep::new(&self.client);
         for DirectoryArrival { at, parent, name } in &self.arrivals {
-            // An earlier arrival on the path may limit the same stays.
+            // Do not extend the period back past an earlier move of another directory on the path, which may
+            // limit the same periods.
             let earlier =
                 self.arrivals.iter().map(|other| other.at).filter(|other| other < at).max().unwrap_or(0);
             if self.stays.iter().all(|stay| stay.claim.since != *at) {
@@ -195,8 +198,9 @@ impl KeyPlace {
         Ok(reached.filter(|reached| reached.depth == 1))
     }
 
-    /// Returns the stay of the living subdirectory `name`. If versioning is set on that directory itself, the
-    /// stays of its predecessors are included.
+    /// Returns the period (stay) during which the live subdirectory `name` has been at its path. If
+    /// versioning is set on that directory itself, the periods of the directories that it replaced are
+    /// included.
     async fn stays_of_living(&self, parent: InodeId, name: &Bytes, reached: &Reached) -> Result<Vec<Stay>> {
         let Some(versioned) = reached.directory.versioned() else { return Ok(Vec::new()) };
         let own = reached.metadata.as_ref().and_then(|found| found.policies.as_ref()).and_then(Versioned::of);
@@ -211,8 +215,8 @@ impl KeyPlace {
         }
         let mut stays = vec![Stay::always(reached.inode)];
         let pb::KeyState { arrived_at, was_exchanged, .. } = reached.key_state;
-        // The predecessor note only distinguishes `publish` from other exchanges. The replaced directories
-        // are taken from the entries, which no writer can forge.
+        // Use the attribute that names the predecessor only to distinguish `publish` from other exchanges.
+        // The replaced directories are taken from the directory entries, which no writer can forge.
         let was_published = reached.metadata.as_ref().and_then(crate::Metadata::predecessor).is_some();
         if arrived_at < began_at(&versioned).0 || !was_published {
             return Ok(stays);
@@ -238,7 +242,8 @@ impl KeyPlace {
         Ok(stays)
     }
 
-    /// Returns the directories that formerly had `name` in any directory of this place, most recent first.
+    /// Returns the directories that formerly had `name` in any current or former directory at this path, most
+    /// recent first.
     async fn former_below(&self, name: &Bytes) -> Result<Vec<FormerDirectory>> {
         let began = self.place.versioned.as_ref().map_or(Time::MAX, began_at);
         let search = |above: Stay| async move {
@@ -278,7 +283,7 @@ fn death(directory: InodeId, entry: &pb::Entry) -> Death {
     }
 }
 
-/// Returns the dead entries of a living directory's predecessors: the directory that it replaced by an
+/// Returns the deleted entries of a live directory's predecessors: the directory that it replaced by an
 /// exchange, the directory that this predecessor replaced, and so on. Each may have been renamed in between.
 async fn predecessors(client: &Client, parent: InodeId, name: &Bytes, since: Time) -> Result<Vec<pb::Entry>> {
     let mut entries = directories_named(client, parent, name, since).await?;
@@ -312,7 +317,8 @@ async fn directories_named(
     Ok(entries)
 }
 
-/// Returns the entries of a name that pointed to directories and have died since `since`, most recent first.
+/// Returns the entries of a name that pointed to directories and were deleted since `since`, most recent
+/// first.
 async fn dead_directories(
     client: &Client,
     directory: InodeId,

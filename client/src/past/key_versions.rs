@@ -14,8 +14,8 @@ use crate::names::path::ParsedPath;
 use crate::types::Metadata;
 use crate::upkeep::Upkeep;
 
-/// Number of deaths after a file's creation that are searched for the file's own death. Only uploads that
-/// overlapped with the file's upload can precede it.
+/// To find the deletion of a file, at most this many deletions of its key after the file's creation are
+/// searched. Only uploads that overlapped with the file's upload can be deleted before the file is.
 const FIRST_DEATHS: u32 = 256;
 
 /// Maximum number of request rounds for one part of a version list. A key may have a million entries that are
@@ -40,8 +40,8 @@ pub struct KeyVersions {
 }
 
 impl<'a> Internal<'a> {
-    /// Lists the versions of the key whose first name is `name`. The list starts below the version `after`,
-    /// even if that version has since been dropped.
+    /// Lists the versions of the S3 key whose primary (first) name is `name`. The list starts with the next
+    /// version older than `after`, even if `after` has since been deleted.
     pub fn key_versions(self, place: &KeyPlace, name: &Bytes, after: Option<VersionId>) -> KeyVersions {
         KeyVersions {
             client: self.0.clone(),
@@ -118,7 +118,8 @@ impl KeyPlace {
         KeyVersions { client: self.client.clone(), reader: self.reader(name).seeking(id) }
     }
 
-    /// Returns a copy of this place, updated if another client has restored one of its removed directories.
+    /// Returns a copy of this set of directories, updated if another client has restored one of the removed
+    /// ones.
     pub(super) async fn with_revived(&self) -> Result<KeyPlace> {
         let mut revived = self.clone();
         let place = &mut revived.place;
@@ -159,7 +160,7 @@ impl Client {
         })
     }
 
-    /// Splits a path into the place of its parent directory and its last component.
+    /// Resolves a path to the current and former directories at its parent path, and its last component.
     pub(super) async fn key_of(&self, path: &[u8]) -> Result<(KeyPlace, Bytes)> {
         let is_root = || ClientError::of(ShardError::IsDirectory, "/");
         let (mut above, name) = ParsedPath::parse(path)?.split().ok_or_else(is_root)?;
@@ -172,7 +173,8 @@ impl Client {
         Ok((Internal(self).key_place(&root, &above.names).await?, name))
     }
 
-    /// Reads one page, and fills in the attributes of hard links, which identify their anchors.
+    /// Reads one page, and fills in the attributes of hard links, which identify the hidden directories
+    /// (anchors) of the linked files.
     async fn page_of_key(&self, op: pb::List) -> Result<pb::ListReply> {
         let mut page = self.settled_page(op).await?;
         for entry in &mut page.entries {
@@ -238,8 +240,8 @@ impl KeyVersions {
         Ok(step)
     }
 
-    /// Skips ahead to the version of `file`. A version is usually among the first deaths of its key after its
-    /// file was created, so it can be found directly even among a million others.
+    /// Skips ahead to the version of `file`. A version is usually among the first entries of its key to be
+    /// deleted after its file was created, so it can be found directly even among a million others.
     async fn skip_to(&mut self, file: InodeId) -> Result<()> {
         let began = self.reader.place().versioned.as_ref().map_or(Time::MAX, began_at);
         if (began..=self.client.now()).contains(&Time(file.0)) {

@@ -14,8 +14,8 @@ use crate::upkeep::Upkeep;
 
 /// Maximum number of pages that the registry searches before it allows a bucket to be removed.
 const PAGES_MAX: usize = 512;
-/// Time to wait for earlier authorizations to expire. Shards keep locking files for 5 seconds based on what
-/// the registry has allowed.
+/// Time to wait for the registry's earlier permissions to set object locks to expire. Shards keep locking
+/// files for 5 seconds based on such a permission.
 const ALLOWED_FOR: Duration = Duration::from_secs(6);
 
 impl Client {
@@ -43,8 +43,8 @@ impl Client {
         Ok(last)
     }
 
-    /// Visits all living and dead entries below `top`. The dead map is read second, so an entry that is
-    /// deleted in between is still found.
+    /// Visits all live and deleted entries below `top`. The deleted entries are read second, so an entry that
+    /// is deleted in between is still found.
     async fn all_entries(
         &self,
         top: InodeId,
@@ -71,8 +71,9 @@ impl Client {
 }
 
 impl<'a> Internal<'a> {
-    /// Lowers the date until which some commands need the cluster secret, after object locks were broken.
-    /// This lists the whole cluster, and itself needs the cluster secret.
+    /// Lowers the recorded expiry of the cluster's last object lock, after locks were broken. Until that
+    /// date, some commands need the cluster secret. This call lists the whole cluster, and itself needs the
+    /// cluster secret.
     pub fn lower_last_lock(self) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let client = self.0;

@@ -13,7 +13,7 @@ use crate::internal::Internal;
 
 /// Maximum number of attempts to lock a file that other clients concurrently replace, delete or restore.
 const TRIES_MAX: usize = 16;
-/// Number of a name's most recent deaths that are searched for a file that has just lost that name.
+/// Number of a name's most recent deleted entries that are searched for a file that has just lost that name.
 const DEATHS_MAX: u32 = 1024;
 
 /// The lock that prevents a version of a file from being moved, purged or collected.
@@ -102,8 +102,8 @@ impl Client {
                     Err(error) if error.refusal() == Some(Refusal::Changed) => {}
                     locked => return locked,
                 }
-                // A file that is moving between the living and dead maps may be missed. The next attempt
-                // finds it.
+                // The lookup may miss a file that is being deleted or restored at this moment. The next
+                // attempt finds it.
                 entry = self.present_entry(directory, &entry).await?.unwrap_or(entry);
             }
             Err(ClientError::of(ShardError::Changed, String::from_utf8_lossy(&entry.name)))

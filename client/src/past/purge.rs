@@ -1,4 +1,4 @@
-//! Purges dead entries, unless something still needs them (ADR 0057).
+//! Purges deleted entries, unless something still needs them (ADR 0057).
 
 use std::collections::HashMap;
 use std::time::Instant;
@@ -28,8 +28,8 @@ pub enum OnLock {
 }
 
 impl OnLock {
-    /// Clears the outcomes that report a lock, if locks are to be broken. A lock is reported only if nothing
-    /// else needs the entry ([`Need::ALL`]).
+    /// Clears the outcomes that report an object lock, if locks are to be broken. This is safe because a lock
+    /// is reported only if nothing else needs the entry ([`Need::ALL`]).
     fn apply_to(self, outcomes: &mut Outcomes) {
         for spared in outcomes.iter_mut().flatten() {
             spared.take_if(|spared| self == OnLock::Break && spared.need == Need::ObjectLock.name());
@@ -61,14 +61,14 @@ impl Death {
 
 /// # Deleted names
 impl Client {
-    /// Permanently removes a dead entry, so that history no longer shows the name. If the entry owns its
+    /// Permanently removes a deleted entry, so that history no longer shows the name. If the entry owns its
     /// inode, the inode is removed too: a file's blocks may then be erased, and a directory is removed only
-    /// if it has no dead entries left. The call first waits until a file has been deleted for 2 s, because a
-    /// program may have just opened it.
+    /// if it has no deleted entries left. The call first waits until a file has been deleted for 2 s, because
+    /// a program may have just opened it.
     ///
     /// # Errors
     /// - `NotFound` if the entry no longer exists.
-    /// - `NotEmpty` if dead entries are left in the directory.
+    /// - `NotEmpty` if deleted entries are left in the directory.
     /// - `NotOwned` if the directory is alive again.
     /// - `Other` if the entry is still needed. The reason says by what: a snapshot, an object lock, another
     ///   client that has the file open, another hard link, or the retention of a former name outside this
@@ -79,8 +79,8 @@ impl Client {
         })
     }
 
-    /// Purges several dead entries of one directory, in batched requests if its shard can do so without the
-    /// coordinator. The results are in the order of `deaths`.
+    /// Purges several deleted entries of one directory, in batched requests if its shard can do so without
+    /// the coordinator. The results are in the order of `deaths`.
     pub fn purge_many<'a>(
         &'a self,
         directory: InodeId,
@@ -99,8 +99,8 @@ impl Client {
         })
     }
 
-    /// Like [`Client::purge_many`], but as part of a larger purge that started at `began`. `links` is the
-    /// number of hard links that the purge covers of the file to which these versions belong.
+    /// Like [`Client::purge_many`], but as part of a larger purge that started at `began`. If the entries are
+    /// versions of a hard-linked file, `links` is how many of that file's links the purge covers.
     ///
     /// Entries that `publish` has replaced are spared unless they were in or below `top`. [`InodeId::NULL`]
     /// covers no directory. A `top` of `None` means that the user has named these entries explicitly, so they
@@ -123,7 +123,8 @@ impl Client {
             let until = deaths.iter().map(|death| death.died_at).max().unwrap_or_default();
             let (mut outcomes, mut removal) = self.check_needs(deaths, links, top, began, until).await;
             on_lock.apply_to(&mut outcomes);
-            // Earlier feature levels have no locks, and their replicas would store different commands.
+            // Do not send this flag at earlier feature levels, which have no locks, because their replicas
+            // would store different commands.
             if on_lock == OnLock::Break && self.shared.map().has_level_0_4_0 {
                 removal.get_or_insert_default().breaks_locks = true;
             }
@@ -145,7 +146,8 @@ impl Client {
         })
     }
 
-    /// Performs a dry run of [`Client::purge_within`]. A death at [`Time::ZERO`] represents a living entry.
+    /// Performs a dry run of [`Client::purge_within`]. An entry whose deletion time is [`Time::ZERO`]
+    /// represents a live entry.
     #[doc(hidden)]
     pub fn check_purge_within<'a>(
         &'a self,

@@ -1,4 +1,4 @@
-//! Deaths that are missing from a directory's history because they were purged or collected.
+//! Deleted entries that are missing from a directory's history because they were purged or garbage collected.
 
 use eggs_proto::limits::NAME_BYTES_MAX;
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, pb};
@@ -9,8 +9,8 @@ use crate::error::{ClientError, Result};
 impl Client {
     /// Checks that a directory still has the names that were deleted in it from `since` to `until`, so that
     /// [`Client::undelete`] can restore them. Old versions that a policy has removed are ignored if the name
-    /// has a newer version. Only the most recently deleted of a directory's lost names is known, so the check
-    /// passes if that name died after `until`.
+    /// has a newer version. Of the names that a directory has lost, only the latest deletion time is known,
+    /// so the check passes if that time is after `until`.
     ///
     /// # Errors
     /// `Other` if some of these names were purged or collected. The reason states since when history is
@@ -23,8 +23,8 @@ impl Client {
         Err(ClientError::collected(lost.0, format_args!("inode {directory}")))
     }
 
-    /// Returns the latest time of death among the names that a directory's history has lost, or an unset time
-    /// if it has lost none.
+    /// Returns the latest deletion time among the names that were purged or collected from a directory's
+    /// history, or an unset time if there are none.
     pub(crate) async fn last_lost_death(&self, directory: InodeId) -> Result<Time> {
         // Probe the first nanosecond of 1970, when no names existed. A directory that has lost history
         // rejects that instant, and reports the earliest instant for which it can answer. No name sorts after

@@ -336,7 +336,8 @@ impl Client {
     /// Declares that the hosts' clocks are correct, so that the cluster follows them after a clock jump. If
     /// they are ahead, locks and history expire early. Requires [`crate::Options::secret`].
     pub async fn trust_clock(&self) -> Result<()> {
-        // A registry running 0.4.0 interprets this as a pause, which destroys nothing.
+        // A registry running 0.4.0 interprets this request as a pause of garbage collection, which destroys
+        // nothing.
         let op = pb::PauseCollection { paused: true, trusts_clock: true };
         self.shared.tell_registry(registry_request::Op::PauseCollection(op)).await
     }
@@ -354,8 +355,8 @@ impl Client {
         Ok(())
     }
 
-    /// Returns all snapshots, which must stay readable after a purge of entries that died up to `until`. A
-    /// cached list is used only if it was read after the purge `began`.
+    /// Returns all snapshots, which must stay readable after a purge of entries that were deleted up to
+    /// `until`. A cached list is used only if it was read after the purge `began`.
     pub(crate) async fn pinned(&self, began: Instant, until: Time) -> Result<Arc<Keepers>> {
         if !self.shared.map().has_level_past {
             // There are no snapshots before all hosts are upgraded.

@@ -1,9 +1,9 @@
 //! The versions of a name, newest first: their targets, their lifetimes, and how each version began and
 //! ended.
 //!
-//! The dead map stores the deaths of a name in chronological order, and can be read forwards from any
-//! instant. To go backwards, a page is read from a guessed instant, and the guess is revised if too many
-//! deaths follow it. Only one page is in memory, even if a name has had millions of versions.
+//! A directory stores the deleted entries of a name in chronological order, and they can be read forwards
+//! from any instant. To go backwards, a page is read from a guessed instant, and the guess is revised if too
+//! many deletions follow it. Only one page is in memory, even if a name has had millions of versions.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::names::removals::removal_start_time;
 use crate::types::{ListOptions, Metadata};
 use crate::{Client, Directory, View};
 
-/// Number of deaths that are read in one page.
+/// Number of deleted entries that are read in one page.
 const PAGE: usize = 256;
 
 /// The target that a name had during one period.
@@ -35,7 +35,7 @@ pub struct Version {
     /// The login that deleted, replaced or moved the version. An open cluster has no logins, and 0.2.0 did
     /// not record them.
     pub ended_by: Option<String>,
-    /// Whether the dead entry still owns its inode, so that [`Client::undelete`] can restore it.
+    /// Whether the deleted entry still owns its inode, so that [`Client::undelete`] can restore it.
     pub owned: bool,
     /// The inode's current attributes, or `None` if the inode no longer exists. Sizes and checksums never
     /// change.
@@ -110,7 +110,7 @@ pub struct Versions {
     newer: Option<(InodeId, Time)>,
     back: ReverseCursor,
     /// Set while iterating over a period in which a hard link had the name: the remainder of that period, and
-    /// the versions in the link's anchor.
+    /// the versions in the linked file's hidden directory (anchor).
     linked: Option<Box<(Version, Versions)>>,
 }
 
@@ -160,8 +160,8 @@ impl View {
                 living => living?,
             };
         living.retain(|listed| listed.entry.name == name);
-        // Read only deaths up to this instant, so that an entry that dies in the meantime is not returned
-        // twice.
+        // Read only entries deleted up to this instant, so that an entry that is deleted in the meantime is
+        // not returned twice.
         let newest = living.first().map_or_else(|| client.now(), |living| living.entry.created_at);
         Ok(Versions {
             client: client.clone(),
@@ -199,7 +199,7 @@ impl Versions {
         }
     }
 
-    /// Returns the next version that the hard link has pointed to. If the link is dead, the newest version
+    /// Returns the next version that the hard link has pointed to. If the link is deleted, the newest version
     /// has the link as its target, for use with [`Client::undelete`].
     async fn next_behind_link(&mut self) -> Result<Option<Version>> {
         while let Some((link, behind)) = self.linked.as_deref_mut() {
@@ -264,7 +264,8 @@ impl Versions {
         }))
     }
 
-    /// Reads the next page of deaths, oldest first. Returns `None` if they do not fit in one page.
+    /// Reads the deleted entries in the cursor's next time range, oldest first. Returns `None` if they do not
+    /// fit in one page.
     async fn read(&self) -> Result<Option<Vec<DetailedEntry>>> {
         let OtherName { directory, name } = &self.here;
         let options = ListOptions {
@@ -294,7 +295,7 @@ impl Versions {
     }
 }
 
-/// Determines how a version got its name. `older` is the target and time of death of the previous version.
+/// Determines how a version got its name. `older` is the target and deletion time of the previous version.
 fn came(listed: &DetailedEntry, here: &OtherName, older: Option<(InodeId, Option<Time>)>) -> Came {
     match (listed.came_from.as_ref().map(OtherName::of), older) {
         (Some(from), _) if from == *here => Came::Undeleted,
@@ -319,17 +320,18 @@ fn went(listed: &DetailedEntry, newer: Option<(InodeId, Time)>) -> Option<Went> 
     })
 }
 
-/// A cursor that pages backwards in time through the deaths of a name.
+/// A cursor that pages backwards in time through the deleted entries of a name.
 #[derive(Debug)]
 struct ReverseCursor {
-    /// Deaths before this instant have not been read yet.
+    /// Entries deleted before this instant have not been read yet.
     before: u64,
     /// How long before `before` the next page begins, in nanoseconds.
     step: u64,
 }
 
 impl ReverseCursor {
-    /// Returns the instant after which the next page begins. No entry died in the first nanosecond of 1970.
+    /// Returns the instant after which the next page begins. The instant is at least 1, which is safe because
+    /// no entry was deleted in the first nanosecond of 1970.
     fn after(&self) -> Time {
         Time(self.before.saturating_sub(self.step).max(1))
     }
@@ -338,9 +340,10 @@ impl ReverseCursor {
         self.before <= 2
     }
 
-    /// Shrinks the step after it covered more deaths than fit in a page.
+    /// Shrinks the time step after it covered more deleted entries than fit in a page.
     fn was_too_far(&mut self) {
-        // Clamp the step to the remaining time before dividing it. The shortest step still covers one death.
+        // Clamp the step to the remaining time before dividing it. The shortest step still covers one
+        // deletion.
         self.step = (self.step.min(self.before) / 16).max(2);
     }
 

@@ -37,8 +37,8 @@ pub(crate) fn check_staged(staged: &Metadata, there: &Policies, what: &str) -> R
 }
 
 impl Handover {
-    /// If the policies of `pair` implement a lifecycle rule, copies the rule's marker attributes from the old
-    /// directories on its path to the new ones.
+    /// If the policies of the old directory in `pair` implement an S3 lifecycle rule, copies the rule's
+    /// marker attributes from the old directories on its path to the new ones.
     pub(super) async fn copy_marks_of_rule(&self, pair: &HandoverPair) -> Result<()> {
         if !deletes(Some(&pair.old.policies)) {
             return Ok(());
@@ -62,8 +62,8 @@ impl Handover {
 }
 
 impl Client {
-    /// Rejects a move that would take a lifecycle rule away from its prefix, or put an `expire` below a
-    /// directory that has a longer one.
+    /// Rejects a move that would take an S3 lifecycle rule away from its prefix, or put a directory with an
+    /// `expire` policy below a directory that has a longer one.
     pub(crate) fn check_expiry_stays<'a>(
         &'a self,
         leaving: DepartingEntry<'a>,

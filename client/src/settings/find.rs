@@ -14,7 +14,8 @@ use crate::error::{ClientError, Result, if_found};
 use crate::names::breadth_first::CONCURRENT_DIRECTORIES;
 use crate::types::{ListOptions, Policies};
 
-/// Maximum length of a chain of successors that is followed.
+/// Maximum number of steps followed from a directory to the directory that received its settings (its
+/// successor).
 const SUCCESSORS_MAX: usize = 1024;
 /// Number of directories that the walk reads before it descends into their subdirectories.
 const WAVE: usize = 16 * CONCURRENT_DIRECTORIES;
@@ -60,7 +61,7 @@ impl DirectorySettings {
 #[derive(Debug, Default)]
 pub(super) struct TreeSettings {
     pub directories: Vec<DirectorySettings>,
-    /// Whether a handover into or out of the tree is still in progress.
+    /// Whether a transfer of settings (handover) into or out of the tree is still in progress.
     pub is_changing: bool,
 }
 
@@ -105,7 +106,8 @@ impl Client {
         reply.attributes.ok_or_else(|| ClientError::other_reply("stat"))
     }
 
-    /// Returns whether the cluster's feature level supports handovers.
+    /// Returns whether the cluster's feature level supports handovers, which transfer settings between
+    /// directories.
     pub(super) async fn has_handovers(&self) -> Result<bool> {
         Ok(self.shared.map().has_level_0_4_0 || self.cluster_map().await?.level >= LEVEL_0_4_0)
     }
@@ -181,8 +183,8 @@ impl Client {
         })
     }
 
-    /// Adds the settings that the registry stores. Returns whether an unfinished handover involves one of the
-    /// directories.
+    /// Adds the settings that the registry stores. Returns whether an unfinished transfer of settings
+    /// (handover) involves one of the directories.
     pub(super) async fn add_registered(&self, directories: &mut [DirectorySettings]) -> Result<bool> {
         if !self.has_handovers().await? {
             return self.add_registered_legacy(directories).await.map(|()| false);

@@ -41,7 +41,8 @@ pub struct DroppedPolicy {
     pub reason: String,
 }
 
-/// The plan of a handover, and its progress.
+/// The plan and progress of a handover, which transfers the settings of one tree to the tree that replaces
+/// it.
 #[derive(Debug)]
 pub struct Handover {
     pub(super) client: Client,
@@ -49,7 +50,8 @@ pub struct Handover {
     pub(super) old: pb::NamedDirectory,
     pub(super) new: pb::NamedDirectory,
     pub(super) pairs: Vec<HandoverPair>,
-    /// Directories that have settings but no successor. Their settings end as they would with `rm -r`.
+    /// Directories that have settings but no counterpart (successor) in the new tree. Their settings are
+    /// lost, as they would be with `rm -r`.
     pub(super) unpaired: Vec<DirectorySettings>,
     /// Whether another handover of the old tree is in progress, in which case the plan may be missing
     /// settings.
@@ -59,7 +61,8 @@ pub struct Handover {
     keys: Vec<KeyMove>,
 }
 
-/// A directory with settings, and its successor as it was before the handover.
+/// A directory with settings, and the directory that will receive them (its successor), as it was before the
+/// handover.
 #[derive(Debug)]
 pub(super) struct HandoverPair {
     pub old: DirectorySettings,
@@ -67,7 +70,7 @@ pub(super) struct HandoverPair {
 }
 
 impl HandoverPair {
-    /// Returns the policies that the successor lacks, and will receive.
+    /// Returns the policies that the new directory (the successor) lacks, and will receive from the old one.
     pub fn missing(&self) -> Vec<SinglePolicy> {
         let own = SinglePolicy::all_of(&self.new.policies);
         let old = SinglePolicy::all_of(&self.old.policies).into_iter();
@@ -87,7 +90,8 @@ impl HandoverPair {
         client.change(directory, Op::SetRetention(op)).await
     }
 
-    /// Returns the policies that the successor lacks, as the bit set that the registry records.
+    /// Returns the policies that the new directory (the successor) lacks, as the bit set that the registry
+    /// records.
     pub fn missing_bits(&self) -> pb::CopiedPolicies {
         let bits = |of: &DirectorySettings| {
             SinglePolicy::with_bits(&of.policies).iter().map(|(bit, _)| bit).sum::<u32>()
@@ -95,7 +99,7 @@ impl HandoverPair {
         pb::CopiedPolicies { directory: self.new.directory.0, policies: bits(&self.old) & !bits(&self.new) }
     }
 
-    /// Returns the old policies for which the successor has its own, different value.
+    /// Returns the old directory's policies for which the new directory has its own, different value.
     pub fn overridden(&self) -> Vec<(&'static str, SinglePolicy)> {
         let own = SinglePolicy::all_of(&self.new.policies);
         let mut old = SinglePolicy::all_of(&self.old.policies);
@@ -145,7 +149,8 @@ impl Handover {
         !self.request.renamed_to.is_empty()
     }
 
-    /// Returns whether the versions of the old directory stay at their keys.
+    /// Returns whether the file versions in the old directory remain versions of their S3 keys after the
+    /// directory is replaced.
     pub(super) fn keeps_versions(&self, pair: &HandoverPair) -> bool {
         !self.is_move()
             && self.client.shared.map().has_level_0_5_0
@@ -200,8 +205,8 @@ impl Handover {
         dropped
     }
 
-    /// Returns the areas with which parts of the new tree must be marked, and for each, whether its top
-    /// directory already had the mark.
+    /// Returns the access areas with which parts of the new tree must be marked, and for each, whether its
+    /// top directory is already marked.
     pub fn areas(&self) -> Vec<(pb::Area, bool)> {
         let area = |HandoverPair { old, new }: &HandoverPair| {
             let number = old.registered.area;
@@ -238,8 +243,8 @@ impl Handover {
         })
     }
 
-    /// Protects the successors from removal, and their history from a shorter retention that was copied.
-    /// Requires the cluster secret.
+    /// Protects the new directories (successors) from removal, and protects their history from any shorter
+    /// retention policy that was copied to them. Requires the cluster secret.
     pub fn protect(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             for pair in &self.pairs {
@@ -271,8 +276,8 @@ impl Handover {
         })
     }
 
-    /// Removes the settings that earlier attempts copied before this plan was made. Must not be called after
-    /// the switch.
+    /// Removes the settings that earlier attempts copied before this plan was made. Must not be called once
+    /// the new tree has its final name (after the switch).
     pub fn undo_earlier_tries(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let client = &self.client;
@@ -298,7 +303,8 @@ impl Handover {
         })
     }
 
-    /// Exchanges the names of the trees, or gives the copy its name.
+    /// Gives the new tree its final name, by exchanging the names of the two trees or, for a move, by
+    /// renaming the copy.
     pub fn switch(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let Handover { client, old, new, .. } = self;
@@ -318,7 +324,7 @@ impl Handover {
         })
     }
 
-    /// Returns whether the directory entries show that the switch has happened.
+    /// Returns whether the directory entries show that the new tree already has its final name.
     pub fn is_switched(&self) -> BoxFuture<'_, Result<bool>> {
         Box::pin(async move {
             let Handover { client, old, new, .. } = self;
@@ -330,11 +336,11 @@ impl Handover {
         })
     }
 
-    /// Completes the handover after the switch. Requires the cluster secret.
+    /// Completes the transfer of settings once the new tree has its final name. Requires the cluster secret.
     pub fn finish(&mut self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            // Record the successors first, because after the remaining steps a new plan would not find these
-            // directories.
+            // Record the new directories as successors first, because after the remaining steps a retry would
+            // no longer find these directories when it plans again.
             let mut successors = Vec::new();
             for pair in &self.pairs {
                 let old = pair.old.directory.0;

@@ -1,8 +1,8 @@
-//! Moves the keys (key-value entries) of a directory to its successor.
+//! Moves the keys (key-value entries) of a directory to the directory that replaces it.
 //!
 //! The keys are copied before the names are switched, so that no key is ever missing at the path. Changes
-//! made in between are applied afterwards. If two keys have the same name, the one that was put last wins.
-//! The copy of a held key outlives its holder, which loses the key.
+//! made in between are applied afterwards. If two keys have the same name, the one that was put last wins. If
+//! a process holds a key under a lease, that process loses the key, and the copy outlives the process.
 
 use std::collections::BTreeMap;
 
@@ -80,8 +80,8 @@ impl KeyMove {
         Ok(())
     }
 
-    /// Copies `key` to the new directory, and returns the copy's number. Returns `None` if the key there does
-    /// not have the `expected` number.
+    /// Copies `key` to the new directory, and returns the copy's version number. Returns `None` if the key
+    /// there does not have the `expected` version number.
     async fn put(&self, key: &KeyValue, expected: u64) -> Result<Option<u64>> {
         let mut copy = self.new.key(&key.name)?.if_number(expected);
         if let Some(lifetime) = key.lifetime {

@@ -2,9 +2,9 @@
 //! them.
 //!
 //! A setting belongs to the inode of its directory, so a move or an undelete needs no special handling.
-//! `publish` and a move to another area put a different inode at the path. Both perform a [`handover`], which
-//! [`request`] runs in this client or delegates to the janitor. Code that removes directories on its own
-//! initiative consults [`find`] first.
+//! `publish` and a move to another access area put a different inode at the path. Both transfer the settings
+//! in a [`handover`], which [`request`] runs in this client or delegates to the janitor. Code that removes
+//! directories on its own initiative consults [`find`] first.
 
 pub(crate) mod expiry;
 pub(crate) mod find;

@@ -89,7 +89,7 @@ impl SinglePolicy {
         !matches!(self, SinglePolicy::Layout(..) | SinglePolicy::Tiers(_) | SinglePolicy::Quota(_))
     }
 
-    /// Adds the parts of this policy that determine who may end it to `policies`.
+    /// Copies into `policies` the parts of this policy that determine who may remove it.
     pub fn add_to(&self, policies: &mut Policies) {
         match *self {
             SinglePolicy::Kept(_, kept) => {
@@ -122,8 +122,8 @@ impl SinglePolicy {
                 let op = pb::SetTiers { directory: directory.0, set: Some(*tiers), unset: None };
                 client.change(directory, Op::SetTiers(op)).await
             }
-            // Apply the limit only from now on. Otherwise a writer could destroy the history of any tree by
-            // publishing it over a directory with a limit.
+            // Apply the history limit only to entries created from now on. Otherwise a writer could destroy
+            // the history of any tree by publishing it over a directory with a limit.
             SinglePolicy::Quota(limits) => client.set_limits_since(directory, *limits, client.now()).await,
             SinglePolicy::Lifetime(word, ns) => {
                 let change = LifetimeChange::new().set(*word, Duration::from_nanos(*ns));

@@ -1,8 +1,9 @@
-//! Decides whether the client or the janitor performs a handover.
+//! Decides whether the client or the janitor performs a handover (a transfer of settings to a new tree).
 //!
-//! The client performs the handover itself if nothing remains to be done after the switch, and if it may set
-//! everything that it copies. Otherwise it files a request with the registry, and the janitor performs the
-//! handover. In that case the user needs no rights to the settings, and the client may be killed at any time.
+//! The client performs the handover itself if nothing remains to be done once the new tree has its name, and
+//! if the client may set everything that it copies. Otherwise it files a request with the registry, and the
+//! janitor performs the handover. In that case the user needs no rights to the settings, and the client may
+//! be killed at any time.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -33,7 +34,8 @@ const JANITOR_TIMEOUT: Duration = Duration::from_secs(15);
 /// limit for a busy janitor.
 const PREFERRED_ABSENT: Duration = Duration::from_secs(2);
 const PREFERRED_BUSY: Duration = Duration::from_secs(60);
-/// Maximum time to wait for a handover. Marking a large tree as an area takes a long time.
+/// Maximum time to wait for a transfer of settings (handover). Marking a large tree as an access area takes a
+/// long time.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1800);
 
 const WITHOUT_JANITOR: &str = "while no janitor is running";
@@ -61,7 +63,8 @@ enum JanitorDependency {
 
 impl Handover {
     fn janitor(&self) -> JanitorDependency {
-        // Writers may remove a directory that has a successor, and only the janitor can clear that mark.
+        // The new directory is still marked as having handed its settings to a successor. Writers may remove
+        // such a directory, and only the janitor can clear that mark.
         let has_stale_mark = self.pairs.iter().any(|pair| pair.new.has_successor);
         if self.is_changing || has_stale_mark {
             return JanitorDependency::Needed;
@@ -84,7 +87,7 @@ impl Handover {
                 JanitorDependency::Unneeded
             }
             Setting::Policies if !is_of_admin => JanitorDependency::Unneeded,
-            // The admin of an area may set all policies except `daily`, `weekly` and `locked`.
+            // The admin of an access area may set all policies except `daily`, `weekly` and `locked`.
             Setting::Policies if is_admin_of_both && !self.keeps_versions(pair) => {
                 JanitorDependency::Preferred
             }
@@ -160,8 +163,8 @@ impl Handover {
         }
     }
 
-    /// Returns the unfinished requests, oldest first. Like the reporting methods, this requires the cluster
-    /// secret.
+    /// Returns the unfinished handover requests, oldest first. Like the reporting methods, this requires the
+    /// cluster secret.
     pub async fn unfinished(client: &Client) -> Result<Vec<pb::Handover>> {
         Ok(client.shared.ask_registry(pb::ListHandovers::default()).await?.handovers)
     }
@@ -177,7 +180,7 @@ impl Handover {
         self.client.change_handover(Change::Report(report)).await.map(drop)
     }
 
-    /// Records the result of a request for its user.
+    /// Records the result of a handover request, for the user who filed it.
     pub async fn report_done(client: &Client, id: u64, result: Result<()>) -> Result<()> {
         let refusal = result.err().map(to_wire);
         let report = pb::Handover { id, state: HandoverDone.into(), refusal, ..Default::default() };
@@ -290,7 +293,8 @@ impl Client {
         Ok(reply.handovers.pop().unwrap_or_default())
     }
 
-    /// Files a request, and waits for its result. Returns false if no janitor has picked it up.
+    /// Files a handover request with the registry, and waits for its result. Returns false if no janitor has
+    /// picked up the request.
     async fn ask_janitor(&self, request: pb::Handover, janitor: JanitorDependency) -> Result<bool> {
         let id = self.change_handover(Change::Add(request)).await?.id;
         let began = Instant::now();

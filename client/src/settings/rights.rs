@@ -16,8 +16,8 @@ use crate::internal::Internal;
 use crate::types::Policies;
 
 impl Handover {
-    /// Rejects a request if the user may not change its names, or if the names do not point to two separate
-    /// trees. No other part of the request can be trusted before this check.
+    /// Rejects a handover request if the user may not change the two names in it, or if the names do not
+    /// point to two separate trees. No other part of the request can be trusted before this check.
     pub fn check_request<'a>(client: &'a Client, request: &'a pb::Handover) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let what = String::from_utf8_lossy(&request.path);
@@ -57,8 +57,8 @@ impl Handover {
         })
     }
 
-    /// Rejects a plan that would end settings that the user may not end, exceed a quota, or give the user
-    /// more rights.
+    /// Rejects a plan that would remove settings that the user may not remove, exceed a quota, or give the
+    /// user more rights.
     pub fn check(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             self.check_object_locks().await?;
@@ -98,8 +98,8 @@ impl Handover {
         })
     }
 
-    /// Rejects moving settings that only admins may end from a place where the user is not an admin to a
-    /// place where the user is.
+    /// Rejects moving settings that only admins may remove from a directory where the user is not an admin to
+    /// a directory where the user is one.
     fn check_stays_protected(&self, HandoverPair { old, new }: &HandoverPair) -> Result<()> {
         if self.role_in(&old.areas) >= Role::Admin || self.role_in(&new.areas) < Role::Admin {
             return Ok(());
@@ -155,9 +155,9 @@ impl Handover {
         }
     }
 
-    /// Returns until when a successor keeps the retention of its former location, as a moved directory does.
-    /// Otherwise a writer could destroy the history of any tree by publishing it over a directory that keeps
-    /// none. A result of 0 means only the usual delay after a policy change.
+    /// Returns until when the new directory stays under the retention policy of its former location, as a
+    /// moved directory does. Otherwise a writer could destroy the history of any tree by publishing it over a
+    /// directory that retains no history. A result of 0 means only the usual delay after a policy change.
     pub(super) async fn former_retention_until(
         &self,
         HandoverPair { old, new }: &HandoverPair,

@@ -41,7 +41,8 @@ pub struct Census {
     freshness: Freshness,
     /// The computed totals of directories whose stored totals were not trusted.
     sums: Mutex<HashMap<InodeId, Totals>>,
-    /// How long an exact answer may take, or `None` for no limit.
+    /// How long computing an exact answer may take before the stored totals are used instead, or `None` for
+    /// no limit.
     patience: Option<Duration>,
     /// The time up to which the stored totals include all changes. Set once an exact answer has taken too
     /// long.
@@ -68,7 +69,7 @@ pub struct ChildChanges {
     pub name: Bytes,
     pub inode: InodeId,
     pub is_deleted: bool,
-    /// Whether the subdirectory got this name after the instant.
+    /// Whether the subdirectory got this name after the instant that the query asked about.
     pub is_new: bool,
     /// Whether anything in or below the subdirectory has changed.
     pub has_changes: bool,
@@ -76,15 +77,15 @@ pub struct ChildChanges {
 
 /// # Totals
 impl Client {
-    /// Takes a census for queries about totals. This sends one request to each host, however large the tree
-    /// is.
+    /// Takes a census: a view from which exact totals of directories can be queried. This sends one request
+    /// to each host, however large the tree is.
     pub fn census(&self) -> BoxFuture<'_, Result<Census>> {
         self.census_after(Time::ZERO)
     }
 
     /// Like [`Client::census`], but avoids reading the whole tree when a shard is slow or offline, or when a
-    /// great deal has changed. Once this call or an answer has taken longer than `patience`, all answers are
-    /// the [stored totals](Usage::is_stored). If `patience` is zero, they always are.
+    /// great deal has changed. Once this call or a query has taken longer than `patience`, all queries return
+    /// the [stored totals](Usage::is_stored). If `patience` is zero, they always do.
     pub fn census_within(&self, patience: Duration) -> BoxFuture<'_, Result<Census>> {
         Box::pin(async move {
             if !self.has_totals().await? {
@@ -182,7 +183,7 @@ impl Census {
         Census::new(client, Freshness::Own, None)
     }
 
-    /// Returns the usage in and below a directory, which may be living or deleted.
+    /// Returns the usage in and below a directory, which may be live or deleted.
     pub fn usage(&self, directory: InodeId) -> BoxFuture<'_, Result<Usage>> {
         Box::pin(async move {
             if let Some(usage) = self.in_time(self.exact_usage(directory)).await? {
@@ -308,7 +309,7 @@ impl Census {
         }
     }
 
-    /// Reads one level of the tree, and fills in the totals of every child.
+    /// Reads a directory's own totals and its list of children, and fills in the totals of every child.
     async fn complete_level(&self, directory: InodeId) -> Result<TreeLevel> {
         let mut level = self.level(directory).await?;
         let unknown = level.directories.iter().filter(|child| child.totals.is_none());

@@ -1,4 +1,4 @@
-//! Queries that the registry makes as the keeper of quotas (ADR 0076). Their arguments come unchecked from
+//! Queries that the registry makes in order to enforce quotas (ADR 0076). Their arguments come unchecked from
 //! the requesters, so an inode that a shard rejects is treated as deleted.
 
 use eggs_proto::{InodeId, Time, pb, totals};

@@ -28,12 +28,12 @@ pub(super) struct ChildTotals {
     pub inode: InodeId,
     pub since: Time,
     pub is_dead: bool,
-    /// The child's totals, or `None` if they must be computed by reading its own level.
+    /// The child's totals, or `None` if they must be computed by reading the child directory itself.
     pub totals: Option<Totals>,
 }
 
-/// Reads a level from the stored totals. Returns `None` if the directory is not counted, in which case
-/// [`listed`] must be used.
+/// Reads a directory and its children from the stored totals. Returns `None` if the directory has no stored
+/// totals yet, in which case [`listed`] must be used.
 pub(super) async fn counted(
     client: &Client,
     freshness: &Freshness,
@@ -56,8 +56,8 @@ pub(super) async fn counted(
         quota: report.quota,
         ..TreeLevel::default()
     };
-    // A single page is consistent as of one instant, so subtracting its children from the sum leaves the
-    // totals of the files that it omits.
+    // A single page is consistent as of one instant, so subtracting the page's children from the directory's
+    // totals leaves the totals of the files that the page omits.
     if !page.more {
         level.rest = report.totals.unwrap_or_default();
         for child in &page.children {
@@ -98,7 +98,8 @@ pub(super) async fn counted(
                 .add(&report.totals.unwrap_or_default().as_entry(inode, files.get(&inode) == Some(&true)));
         }
         if !page.more {
-            // An entry that is locked by a transaction has no row, so only a listing can find it.
+            // An entry that is locked by a transaction has no row in the list of children, so only a
+            // directory listing can find it.
             level.changed_at = if unseen.is_empty() { level.changed_at } else { Time::MAX };
             return Ok(Some(level));
         }
@@ -106,7 +107,7 @@ pub(super) async fn counted(
     }
 }
 
-/// Counts by listing the living and the dead map.
+/// Counts a directory's contents by listing its live and deleted entries.
 pub(super) async fn listed(client: &Client, directory: InodeId) -> Result<TreeLevel> {
     let policies = client.stat_inode(directory).await?.policies.unwrap_or_default();
     let quota = eggs_proto::totals::quotas(&policies).first().copied();
@@ -115,7 +116,7 @@ pub(super) async fn listed(client: &Client, directory: InodeId) -> Result<TreeLe
     for is_dead in [false, true] {
         let options = ListOptions { dead: is_dead, attributes: true, ..ListOptions::default() };
         let mut listing = client.list_inode(directory, options).with_markers();
-        // A deleted directory has no living map.
+        // A deleted directory has no live entries to list.
         while let Some(page) = if_found(listing.next_page().await)?.flatten() {
             for entry in page.into_iter().filter(|entry| entry.owned || !is_dead) {
                 let name = entry.name;

@@ -28,13 +28,14 @@ const COUNT_TIMEOUT: Duration = Duration::from_secs(10);
 const READ_DIRECTORIES_MAX: u64 = 1024;
 /// Maximum time to wait for the stored totals before the estimate is used.
 const STORED_TIMEOUT: Duration = Duration::from_secs(1);
-/// Maximum number of counts before a change is rejected, while this client's own concurrent changes make the
-/// counts uncertain.
+/// Maximum number of times that a quota's usage is recounted before a change is rejected, while this client's
+/// own concurrent changes make the counts uncertain.
 const COUNTS_MAX: usize = 3;
-/// Size above which a file always looks up the file that it replaces, so that it does not reserve space that
-/// it does not need.
+/// Size above which a new file always looks up the file that it replaces, to avoid reserving more quota than
+/// the replacement needs.
 const LONG_BYTES: u64 = 1 << 20;
-/// Maximum number of concurrent claims in a batch. Claims that do not fit share one count.
+/// Maximum number of concurrent quota reservations (claims) in a batch. Reservations that do not fit share
+/// one recount of the usage.
 pub(crate) const CLAIMS_AT_ONCE: usize = 64;
 
 /// A reservation of space under the quotas of a directory, for a change that is not stored yet. Drop it when
@@ -66,7 +67,8 @@ fn quotas_of(policies: &Policies) -> impl Iterator<Item = InodeId> + '_ {
 }
 
 /// Returns the quotas that newly apply to an inode that moves from `from` to `to`. The quota of `replaced` is
-/// excluded, because the policies of a walk may include the quota of the inode at which it ends.
+/// excluded, because the policies returned by a path walk may include the quota of the inode at which the
+/// walk ends.
 fn entered(from: &Policies, to: &Policies, replaced: InodeId) -> Vec<InodeId> {
     quotas_of(to).filter(|&quota| quota != replaced && quotas_of(from).all(|left| left != quota)).collect()
 }
@@ -98,12 +100,13 @@ impl Claim {
         }
     }
 
-    /// Creates a claim for a change to which no quota applies.
+    /// Creates an empty quota reservation (claim) for a change to which no quota applies.
     pub fn none(client: &Client) -> Claim {
         Claim::new(client, Vec::new())
     }
 
-    /// Ties the claim to a name, so that only the growth over the existing entry with that name counts.
+    /// Ties the quota reservation to a name, so that only the growth over the existing entry with that name
+    /// counts.
     pub(crate) fn for_name(mut self, directory: InodeId, name: &[u8]) -> Claim {
         self.name = self.is_limited().then(|| (directory, Bytes::copy_from_slice(name)));
         self
@@ -113,7 +116,8 @@ impl Claim {
         !self.quotas.is_empty()
     }
 
-    /// Moves the claim to another directory. The reservation is released unless the same quotas apply there.
+    /// Moves the quota reservation to another directory. The reserved amount is released unless the same
+    /// quotas apply there.
     pub fn move_to(&mut self, directory: &Directory) {
         if !quotas_of(&directory.policies).eq(self.quotas.iter().copied()) {
             *self = directory.claim();
@@ -233,7 +237,7 @@ impl<'a> Internal<'a> {
 }
 
 impl Directory {
-    /// Returns an empty claim, for a program that accepts data before it stores it.
+    /// Returns an empty quota reservation (claim), for a program that accepts data before it stores the data.
     #[doc(hidden)]
     pub fn claim(&self) -> Claim {
         Claim::new(&self.client, quotas_of(&self.policies).collect())
@@ -243,7 +247,7 @@ impl Directory {
         quotas_of(&self.policies).collect()
     }
 
-    /// Returns an empty claim that ignores the quotas in `counted`.
+    /// Returns an empty quota reservation (claim) that ignores the quotas in `counted`.
     pub(crate) fn claim_except(&self, counted: &[InodeId]) -> Claim {
         Claim::new(&self.client, quotas_of(&self.policies).filter(|quota| !counted.contains(quota)).collect())
     }
@@ -268,12 +272,14 @@ impl Directory {
     pub fn check_room_without(&self, parts: InodeId, more_bytes: u64) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let bytes = |bytes| Amount { bytes, entries: 0 };
-            // Usually there is space even with the parts included, in which case no count is needed.
+            // Usually there is space even with the tree `parts` included, in which case the usage need not be
+            // counted.
             if more_bytes == 0 || self.claim().grow(bytes(1), &self.text).await.is_ok() {
                 return Ok(());
             }
             for directory in self.quotas() {
-                // Measure the parts twice, because they can be added and removed during the count.
+                // Measure the tree `parts` before and after the count, because files can be added to it and
+                // removed from it in the meantime.
                 let (_, before) = self.client.exact_usage(parts).await?;
                 let (quota, all) = self.client.exact_usage(directory).await?;
                 let (_, after) = self.client.exact_usage(parts).await?;
@@ -332,7 +338,7 @@ impl Client {
     }
 
     /// Reserves the amount by which `inode` is larger than `other`, whose place it takes. Each inode comes
-    /// with the policies from its walk.
+    /// with the policies that apply at its path.
     pub(crate) fn admit_exchange<'a>(
         &'a self,
         (inode, from): (InodeId, &'a Policies),
@@ -373,8 +379,8 @@ impl Client {
             .map_or(Ok(()), |limit| Err(refusal(path, limit, used, more, path)))
     }
 
-    /// Returns the quotas at and above a directory that was not reached by a walk. When a tree is traversed
-    /// from the top, this costs one request.
+    /// Returns the quotas at and above a directory that was not reached by a path walk. When a tree is
+    /// traversed from the top, this costs one request.
     pub(crate) fn quotas_above(&self, directory: InodeId) -> BoxFuture<'_, Result<Vec<InodeId>>> {
         Box::pin(async move {
             let mut lineage = Lineage::of(directory);
@@ -453,7 +459,8 @@ impl Client {
         Some((report.quota.unwrap_or_default(), Amount { bytes: totals.bytes, entries: totals.entries() }))
     }
 
-    /// Ensures that the budgets have a count that began at `since` or later.
+    /// Ensures that the client's quota budgets have a count of the directory's usage that began at `since` or
+    /// later.
     async fn count_usage(&self, directory: InodeId, since: Duration) {
         let _alone = self.shared.counting.lock().await;
         let began = self.shared.elapsed();

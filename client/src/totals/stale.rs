@@ -1,5 +1,5 @@
-//! Finds the stored totals that cannot be trusted, which belong to unpropagated inodes and all their
-//! ancestors (TO-2).
+//! Finds the stored totals that cannot be trusted. These belong to inodes with changes that the janitor has
+//! not propagated yet, and to all their ancestors (TO-2).
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
@@ -12,14 +12,15 @@ use super::unpropagated::Unpropagated;
 use crate::Client;
 use crate::error::{ClientError, Result, if_found};
 
-/// Maximum number of stale inodes to track. Above this, for example when no janitor runs, an exact census
-/// reads every directory.
+/// Maximum number of inodes with stale totals to track. Above this, for example when no janitor runs, an
+/// exact census reads every directory.
 const STALE_MAX: usize = 1 << 17;
-/// Maximum number of search passes. A directory that is moved during a search may have been below another
-/// directory when its contents changed. That former parent is then unpropagated, so the search is repeated.
+/// Maximum number of passes of the search for stale totals. A directory that is moved during a pass may have
+/// been below another directory when its contents changed. That former parent then has unpropagated changes,
+/// so the search is repeated.
 const SEARCHES_MAX: usize = 4;
-/// Maximum number of directories, placed during a search, that are checked for being newly created. If there
-/// are more, they are treated as moved.
+/// Maximum number of directories that got their parent during the search for stale totals, and are checked
+/// for being newly created. If there are more, they are treated as moved.
 const NEW_MAX: usize = 1024;
 /// Maximum time to wait for a reply, which is longer than a leader election.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
@@ -39,9 +40,10 @@ pub(super) enum Freshness {
 #[derive(Debug, Default)]
 pub(super) struct Stale {
     pub reports: HashMap<InodeId, pb::TotalsReport>,
-    /// The stale or awaited children of each directory that has any.
+    /// For each directory that has any, the children whose totals are stale or have not reached the directory
+    /// yet.
     pub parents: HashMap<InodeId, HashSet<InodeId>>,
-    /// A lower bound on the time of any change that the search has missed.
+    /// A lower bound on the time of any change that the search for stale totals has missed.
     began: Time,
 }
 
@@ -52,9 +54,9 @@ impl Stale {
         is_known && !report.is_counting && !self.parents.contains_key(&InodeId(report.inode))
     }
 
-    /// Returns whether the search began after the last change in a tree. Otherwise the tree may have
-    /// unpropagated inodes that the search did not find, and these may contain old files if the janitor is
-    /// still counting there.
+    /// Returns whether the search for stale totals began after the last change in a tree. Otherwise the tree
+    /// may have unpropagated inodes that the search did not find, and these may contain old files if the
+    /// janitor is still counting there.
     pub fn has_seen(&self, totals: &pb::Totals) -> bool {
         totals.changed_at < self.began.0
     }
@@ -75,7 +77,8 @@ impl Stale {
         self.reports.insert(InodeId(report.inode), report);
     }
 
-    /// Adds all links of a changed file that has so many hard links that some of them are not marked yet.
+    /// Adds all hard links of a changed file to the stale inodes. Used if the file has so many links that
+    /// some of them are not marked as unpropagated yet.
     async fn add_links(&mut self, client: &Client, anchor: pb::TotalsReport) -> Result<()> {
         let mut op = pb::ListChildren { directory: anchor.inode, ..Default::default() };
         while let Some(page) = if_found(client.shared.ask_about(InodeId(anchor.inode), op).await)? {

@@ -56,7 +56,8 @@ pub(super) async fn children(
         if page.report.is_none_or(|report| report.is_counting) {
             return Ok(None);
         }
-        // A page also sets `more` after the last directory if a file is awaited.
+        // Stop at an empty page, because a page also sets `more` after the last directory if the totals of a
+        // file have not arrived yet.
         let next = page.children.last().filter(|_| page.more).map(|child| child.inode);
         children.extend(page.children);
         let Some(next) = next else { break };

@@ -21,7 +21,8 @@ pub struct Usage {
     /// Number of deleted files and old versions that are still kept.
     pub past_files: u64,
     pub past_bytes: u64,
-    /// The part of `past_bytes` that only snapshots kept at the time of the collector's last scan.
+    /// The part of `past_bytes` that was retained only by snapshots at the time of the garbage collector's
+    /// last scan.
     pub snapshot_bytes: u64,
     /// The time of the last deletion or replacement. `changed_at` is the time of the last change to a name or
     /// to a file's attributes. Each is unset if there was no such event.

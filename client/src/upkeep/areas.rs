@@ -1,4 +1,4 @@
-//! The janitor's requests about areas.
+//! The janitor's requests about access areas (trees with grants).
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -13,11 +13,13 @@ use crate::connection::ask::Deadline;
 use crate::error::{ClientError, Result, if_found};
 use crate::upkeep::Upkeep;
 
-/// Maximum time for which an offline shard delays the other steps that were sent together with its step.
+/// Maximum time for which an offline shard delays the other steps of marking an access area that were sent
+/// together with its own step.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Upkeep {
-    /// Sends all steps concurrently. Each step gets its own request, because it may change hundreds of rows.
+    /// Sends all steps of marking access areas concurrently. Each step gets its own request, because it may
+    /// change hundreds of rows.
     pub async fn mark_areas(
         &self,
         steps: Vec<pb::MarkArea>,
@@ -38,7 +40,8 @@ impl Upkeep {
         join_all(steps.into_iter().map(send)).await
     }
 
-    /// Allows an area to open the contents of `files`, which have been checked not to leak any data there.
+    /// Allows the users of an access area to open the contents of `files`, which have been checked not to
+    /// leak any data into that area.
     pub async fn open_in_area(&self, area: u64, files: Vec<InodeId>) -> Result<()> {
         let mut by_shard = BTreeMap::<ShardId, Vec<u64>>::new();
         for file in files {
@@ -53,7 +56,8 @@ impl Upkeep {
         Ok(())
     }
 
-    /// Reports that the area `number` has been checked after the marking with the number `checked`.
+    /// Reports that the access area `number` has been checked for data shared from outside it. `checked` is
+    /// the number of the marking run that the check followed.
     pub async fn finish_check(
         &self,
         number: u64,
@@ -64,8 +68,8 @@ impl Upkeep {
         self.client.shared.ask_registry(op).await.map(drop)
     }
 
-    /// Returns the ranges that a file borrows from each of its lenders. The result is empty if the file no
-    /// longer exists.
+    /// Returns the ranges that a file shares from each of its source files (lenders). The result is empty if
+    /// the file no longer exists.
     pub async fn borrowed_ranges(&self, file: InodeId) -> Result<BTreeMap<InodeId, Vec<Range<u64>>>> {
         let mut ranges = BTreeMap::<InodeId, Vec<Range<u64>>>::new();
         let mut offset = 0;

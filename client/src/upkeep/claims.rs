@@ -1,10 +1,10 @@
-//! Finds everything that needs a file version, together with the policies that apply there.
-//! `eggs_client_core::needs::redundancy` bases its decisions on these claims.
+//! Finds everything that needs a file version, together with the storage policies that apply to each such
+//! use. `eggs_client_core::needs::redundancy` bases its decisions on these redundancy requirements (claims).
 //!
-//! The search goes from the version to its hard links and borrowers, from each of these to its current and
-//! former names, and from each name up to the root through current and former parents. An inode's directory
-//! is taken from the totals, which may lag. Anything that cannot be found results in a claim without
-//! policies.
+//! The search goes from the version to its hard links and to the files that share its data, from each of
+//! these to its current and former names, and from each name up to the root through current and former
+//! parents. An inode's directory is taken from the totals, which may lag. Anything that cannot be found
+//! results in a requirement without policies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -36,12 +36,12 @@ struct EntryHint {
     directory: InodeId,
     /// The entry's name, or empty if it is unknown.
     name: Bytes,
-    /// A lower bound on the entry's time of death.
+    /// A lower bound on the entry's deletion time.
     since: u64,
 }
 
-/// Finds the claims on file versions, based on one reading of the snapshot list. Results are cached, so an
-/// instance should be replaced after a few seconds.
+/// Finds the redundancy requirements (claims) of file versions, based on one copy of the snapshot list.
+/// Results are cached, so an instance should be replaced after a few seconds.
 #[derive(Debug)]
 pub struct ClaimFinder {
     upkeep: Upkeep,
@@ -60,7 +60,7 @@ struct DirectoryPlacement {
     was_in: Vec<pb::FormerParent>,
 }
 
-/// The claims of the names of an inode, and the inodes that need its contents.
+/// The redundancy that an inode's names require (claims), and the other inodes that need its contents.
 #[derive(Debug, Default)]
 struct InodeClaims {
     claims: Vec<RedundancyClaim>,
@@ -78,7 +78,8 @@ struct PathToRoot {
 }
 
 impl Upkeep {
-    /// Reads the snapshots, and returns a finder for claims. `level` is the cluster's feature level.
+    /// Reads the snapshots, and returns a finder for the redundancy requirements (claims) of file versions.
+    /// `level` is the cluster's feature level.
     pub async fn claims(&self, level: u32) -> Result<ClaimFinder> {
         Ok(ClaimFinder::new(self, self.keepers().await?, level))
     }
@@ -101,7 +102,8 @@ impl ClaimFinder {
         ClaimFinder::new(upkeep, Keepers::default(), LEVEL_LOANS)
     }
 
-    /// Returns the claims that a file's hard links have on its next version, which has no other needs yet.
+    /// Returns the redundancy that a file's hard links require of its next version, which nothing else needs
+    /// yet.
     pub fn of_links(&self, anchor: InodeId) -> BoxFuture<'_, Result<Vec<RedundancyClaim>>> {
         Box::pin(async move {
             let mut directories = BTreeSet::new();
@@ -118,7 +120,8 @@ impl ClaimFinder {
         })
     }
 
-    /// Returns the anchors of a directory's hard links whose totals include history.
+    /// Finds a directory's hard links whose totals include history, and returns the hidden directories
+    /// (anchors) of their files.
     pub fn anchors_with_history(&self, directory: InodeId) -> BoxFuture<'_, Result<Vec<InodeId>>> {
         Box::pin(async move {
             let mut anchors = Vec::new();
@@ -143,8 +146,8 @@ impl ClaimFinder {
         })
     }
 
-    /// Returns the directories in which the links of `anchor` are or were. Returns `None` if a link cannot be
-    /// found, which happens for a few seconds after a move.
+    /// Returns the directories that contain or contained the hard links of the file whose hidden directory is
+    /// `anchor`. Returns `None` if a link cannot be found, which happens for a few seconds after a move.
     pub fn link_places(&self, anchor: InodeId) -> BoxFuture<'_, Result<Option<LinkPlaces>>> {
         Box::pin(async move {
             let links = self.links(anchor).await?;
@@ -172,8 +175,8 @@ impl ClaimFinder {
         claims
     }
 
-    /// Returns the claims on a version. `listed` is the directory and the entry in which the caller found the
-    /// version.
+    /// Returns the redundancy requirements (claims) of a version. `listed` is the directory and the entry in
+    /// which the caller found the version.
     pub fn on(
         &self,
         version: InodeId,
@@ -211,7 +214,8 @@ impl ClaimFinder {
             return Ok(Arc::clone(found));
         }
         let found = Arc::new(self.find(inode, None).await?);
-        // Anchors are not cached, because a new link must be seen immediately.
+        // Do not cache the result for the hidden directory of a hard-linked file (an anchor), because a new
+        // link must be seen immediately.
         Ok(if inode.is_anchor() { found } else { remember(&self.inodes, inode, found) })
     }
 
@@ -222,7 +226,7 @@ impl ClaimFinder {
         } else if inode.is_link() {
             self.names(inode, None, &mut found.claims).await?;
         } else {
-            // A borrower that is being written has no attributes yet, and no name.
+            // A file that shares data and is still being written has no attributes yet, and no name.
             let file = self.upkeep.attributes_of(inode).await?.unwrap_or_default();
             if !file.nameless {
                 let anchor = file.linked.map(|linked| InodeId(linked.anchor));
@@ -234,8 +238,8 @@ impl ClaimFinder {
         Ok(found)
     }
 
-    /// Returns the links of an anchor. Deleted links are included, because they can be undeleted and then
-    /// point to the current version.
+    /// Returns the hard links of the file whose hidden directory is `anchor`. Deleted links are included,
+    /// because they can be undeleted and then point to the current version.
     async fn links(&self, anchor: InodeId) -> Result<Vec<InodeId>> {
         let mut links = Vec::new();
         loop {
@@ -264,7 +268,8 @@ impl ClaimFinder {
         Ok(borrowers)
     }
 
-    /// Adds the claims of the entry that owns an inode, and of its former names that are still kept.
+    /// Records the redundancy that is required by the entry that owns an inode, and by the inode's former
+    /// names that are still retained.
     async fn names(
         &self,
         inode: InodeId,
@@ -291,15 +296,16 @@ impl ClaimFinder {
         Ok(())
     }
 
-    /// Adds a claim if a locked snapshot contains the name. The claim has no policies, because a login can
-    /// weaken policies (BK-7).
+    /// Records a redundancy requirement (claim) if a locked snapshot contains the name. The requirement has
+    /// no policies, because a login can weaken policies (BK-7).
     async fn lock(
         &self,
         directory: InodeId,
         life: Range<Time>,
         claims: &mut Vec<RedundancyClaim>,
     ) -> Result<()> {
-        // An anchor has no claims of its own. Its links provide them.
+        // The hidden directory of a hard-linked file (an anchor) requires no redundancy itself. The
+        // requirements come from the file's links.
         if directory.is_anchor() || !self.keepers.pins().iter().any(pb::Pin::is_locked) {
             return Ok(());
         }
@@ -400,8 +406,8 @@ impl ClaimFinder {
         Ok(None)
     }
 
-    /// Returns the need, if any, that keeps a name which existed in `directory` during the past period
-    /// `life`.
+    /// Returns why a name that existed in `directory` during the past period `life` is still retained: by a
+    /// snapshot, or by a retention policy. Returns `None` if it is not retained.
     async fn keeper(&self, directory: InodeId, life: Range<Time>) -> Result<Option<Need>> {
         let rule = self.keepers.rule(&self.upkeep, directory, 0).await?;
         let key_state = Some(pb::KeyState { has_left: true, ..Default::default() });
@@ -411,7 +417,8 @@ impl ClaimFinder {
         Ok(name.pin.map(|_| Need::Snapshot).or(name.kept_until.map(|_| Need::OldName)))
     }
 
-    /// Adds a claim for each path, current or historical, through which a name in `directory` is reachable.
+    /// Records the redundancy that is required by each path, current or historical, through which a name in
+    /// `directory` is reachable.
     async fn climb(
         &self,
         directory: InodeId,
@@ -419,7 +426,8 @@ impl ClaimFinder {
         need: Need,
         claims: &mut Vec<RedundancyClaim>,
     ) -> Result<()> {
-        // An anchor has no claims of its own. Its links provide them.
+        // The hidden directory of a hard-linked file (an anchor) requires no redundancy itself. The
+        // requirements come from the file's links.
         if directory.is_anchor() {
             return Ok(());
         }
@@ -437,7 +445,7 @@ impl ClaimFinder {
                 add(claims, way.need, None);
                 continue;
             }
-            // A purged directory ends the path.
+            // Stop following a path that leads through a purged directory.
             let Some(place) = self.place(way.next).await? else { continue };
             let policies = policy::inherit(way.policies, &place.policies);
             for was in place.was_in.iter().filter(|was| life.start.0 < was.until) {
@@ -503,8 +511,9 @@ fn remember<T: Clone>(known: &Mutex<BTreeMap<InodeId, T>>, inode: InodeId, value
 }
 
 impl Client {
-    /// Opens the directory with this inode, gathering its policies from its ancestors. An
-    /// [anchor](crate::Metadata::anchor) gets the strongest layout among all names of its file.
+    /// Opens the directory with this inode, gathering its policies from its ancestors. The hidden directory
+    /// of a hard-linked file (an [anchor](crate::Metadata::anchor)) gets the strongest layout among all names
+    /// of that file.
     pub fn directory_inode(&self, inode: InodeId) -> BoxFuture<'_, Result<Directory>> {
         Box::pin(async move {
             let mut policies = self.gather_policies(inode).await?;

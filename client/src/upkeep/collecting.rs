@@ -1,5 +1,6 @@
-//! The garbage collector's requests to the shards: which directories are due, the facts that decide the fate
-//! of their dead entries, and the removal itself. Most of them require the cluster secret.
+//! The garbage collector's requests to the shards: which directories are due for a scan, the facts that
+//! decide whether their deleted entries may be removed, and the removal itself. Most of these requests
+//! require the cluster secret.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,13 +21,13 @@ use crate::error::{ClientError, Result, if_found};
 use crate::names::changed::{ChangedNamesCollector, SomeNames};
 use crate::upkeep::{Keepers, Upkeep};
 
-/// Maximum number of concurrent requests for directory locations. The directories of snapshots may be spread
-/// over all shards.
+/// Maximum number of concurrent requests for the current and former parents of directories. The directories
+/// of snapshots may be spread over all shards.
 const PLACES_IN_FLIGHT: usize = 16;
 
 impl Upkeep {
-    /// Asks the janitor to collect what is due in and below a directory now, instead of at its next regular
-    /// pass. Returns the job.
+    /// Asks the janitor to garbage collect in and below a directory now, instead of at its next regular pass.
+    /// Returns the job.
     pub async fn put_collection(&self, directory: InodeId, path: &str) -> Result<pb::Job> {
         let kind = pb::JanitorTaskKind::JanitorTaskCollect.into();
         let path = path.to_owned();
@@ -34,7 +35,8 @@ impl Upkeep {
         self.client.shared.ask_registry(job).await
     }
 
-    /// Reads all snapshots, in order to determine what they and the policies keep.
+    /// Reads all snapshots, in order to determine which deleted entries the snapshots and the retention
+    /// policies still need.
     pub async fn keepers(&self) -> Result<Keepers> {
         Ok(Keepers::new(self.pins().await?))
     }
@@ -49,7 +51,7 @@ impl Upkeep {
         self.client.put_pin(pb::PutPin { pin: Some(pin), is_of_now: false }).await
     }
 
-    /// Creates a pin (snapshot) whose instant stands for "now". A later instant is used if a purge has
+    /// Creates a snapshot (pin) whose instant stands for "now". A later instant is used if a purge has
     /// overtaken the request.
     pub async fn put_pin_of_now(&self, pin: pb::Pin) -> Result<pb::Pin> {
         self.client.put_pin(pb::PutPin { pin: Some(pin), is_of_now: true }).await
@@ -83,7 +85,7 @@ impl Upkeep {
     }
 
     /// Lists the next directories of a shard that have their own retention policy or, if `with_dead` is set,
-    /// that have dead entries. To continue, pass [`pb::ListPoliciesReply::looked_at`] as `after`, until it
+    /// that have deleted entries. To continue, pass [`pb::ListPoliciesReply::looked_at`] as `after`, until it
     /// is 0.
     pub async fn directories_of_shard(
         &self,
@@ -113,7 +115,8 @@ impl Upkeep {
                     }
                 }
             };
-            // A root without a policy is not listed, and keeps everything.
+            // Read the root separately, because a root without a policy is not listed, and retains all
+            // history.
             let mut longest = Longest::of(&self.places(&[InodeId::ROOT]).await?, now);
             let mut shards = stream::iter(ShardId::all()).map(of_shard).buffer_unordered(PLACES_IN_FLIGHT);
             while let Some(found) = shards.next().await {
@@ -123,8 +126,8 @@ impl Upkeep {
         })
     }
 
-    /// Notifies the shards of the hard links among a directory's dead entries that these names are dead. The
-    /// client that deleted them may have exited before doing so.
+    /// Notifies the shards of the hard links among a directory's deleted entries that these names were
+    /// deleted. The client that deleted them may have exited before doing so.
     pub async fn mark_dead_links(&self, directory: InodeId, entries: &[pb::Entry]) {
         let marks = entries
             .iter()
@@ -139,7 +142,8 @@ impl Upkeep {
         self.hosts_of(|_| true)
     }
 
-    /// Returns one wanted shard for each host that leads wanted shards.
+    /// Returns one shard for each host that leads any shard accepted by `is_wanted`. Only accepted shards are
+    /// returned.
     pub fn hosts_of(&self, is_wanted: impl Fn(ShardId) -> bool) -> Vec<ShardId> {
         // Refresh the cluster map if it is stale.
         self.client.shared.map();
@@ -160,7 +164,7 @@ impl Upkeep {
         self.client.shared.ask_shard(host, op).await
     }
 
-    /// Lists all dead entries of a directory, page by page. Inodes of the directory's own shard come with
+    /// Lists all deleted entries of a directory, page by page. Inodes of the directory's own shard come with
     /// their attributes.
     pub fn dead_entries(&self, directory: InodeId) -> DeadEntries {
         DeadEntries {
@@ -175,9 +179,10 @@ impl Upkeep {
         }
     }
 
-    /// Like [`Upkeep::dead_entries`], but only for names that have a death in one of `windows`. A window
-    /// excludes its first instant. Also returns the first death after each window. Returns `None` if the
-    /// directory's index does not reach back far enough, or if too many names have died.
+    /// Like [`Upkeep::dead_entries`], but only for names that had an entry deleted during one of the time
+    /// `windows`. A window excludes its first instant. Also returns the first deletion time after each
+    /// window. Returns `None` if the directory's index does not reach back far enough, or if too many names
+    /// were deleted.
     #[doc(hidden)]
     pub async fn dead_entries_of_windows(
         &self,
@@ -209,7 +214,7 @@ impl Upkeep {
         Ok(is_known.then_some(gathered.names))
     }
 
-    /// Returns whether a dead entry with this name, time of death and target still exists.
+    /// Returns whether a deleted entry with this name, deletion time and target still exists.
     pub async fn has_death(
         &self,
         directory: InodeId,
@@ -220,7 +225,7 @@ impl Upkeep {
         Ok(self.dead_entry(directory, name, died_at, target).await?.is_some())
     }
 
-    /// Returns the dead entry with this name, time of death and target, if it still exists.
+    /// Returns the deleted entry with this name, deletion time and target, if it still exists.
     pub async fn dead_entry(
         &self,
         directory: InodeId,
@@ -255,7 +260,7 @@ impl Upkeep {
         Ok(search.finish())
     }
 
-    /// Counts the entries of the same name that died after `entry`, up to `most`.
+    /// Counts the entries of the same name that were deleted after `entry`, up to `most`.
     pub async fn newer_deaths(&self, directory: InodeId, entry: &pb::Entry, most: u32) -> Result<u32> {
         let after = entry.name.clone();
         let after_died_at = entry.died_at;
@@ -287,9 +292,9 @@ impl Upkeep {
         Ok(if_found(reply)?.and_then(|reply| reply.reports.into_iter().next()))
     }
 
-    /// Removes dead entries of one directory that are no longer needed. The reply names the entries that the
-    /// shard did not remove. If `next` is set, the same request also records a visit like
-    /// [`Upkeep::visited`], with no bytes kept by snapshots.
+    /// Removes deleted entries of one directory that are no longer needed. The reply names the entries that
+    /// the shard did not remove. If `next` is set, the same request also records the scan like
+    /// [`Upkeep::visited`], with no bytes retained by snapshots.
     pub async fn collect(&self, op: pb::Collect, next: Option<Time>) -> Result<pb::CollectReply> {
         let directory = InodeId(op.directory);
         let visited = next.map(|next| pb::Visited {
@@ -342,8 +347,8 @@ impl Upkeep {
         .await
     }
 
-    /// Removes the records of former parents whose policies and snapshots no longer keep anything in the
-    /// directory.
+    /// Removes a directory's records of former parents whose policies and snapshots no longer retain any of
+    /// its entries.
     pub async fn forget_parents(&self, directory: InodeId, over: Vec<pb::FormerParent>) -> Result<()> {
         self.send_visited(pb::Visited { directory: directory.0, next: 0, over, pinned_bytes: None }).await
     }
@@ -353,7 +358,7 @@ impl Upkeep {
     }
 }
 
-/// The dead entries of a directory ([`Upkeep::dead_entries`]), sorted by name and time of death.
+/// The deleted entries of a directory ([`Upkeep::dead_entries`]), sorted by name and deletion time.
 #[derive(Debug)]
 pub struct DeadEntries {
     client: Client,
@@ -367,12 +372,12 @@ pub struct DeadEntries {
 }
 
 impl DeadEntries {
-    /// Starts the listing at the entry with this name and time of death.
+    /// Starts the listing at the entry with this name and deletion time.
     pub(super) fn starting_at(self, name: &Bytes, died_at: u64) -> DeadEntries {
         DeadEntries { after: name.clone(), after_died_at: died_at.saturating_sub(1), ..self }
     }
 
-    /// Makes the following pages leave out entries that died at `time` or later.
+    /// Makes the following pages leave out entries that were deleted at `time` or later.
     pub fn skip_deaths_since(&mut self, time: Time) {
         self.until = time;
     }

@@ -1,5 +1,5 @@
-//! Requests for expiry: where a directory is and since when, and conditional removals that delete only what
-//! was observed.
+//! Requests for the `expire` policy: finding a directory's parent and name and when it got that name, and
+//! conditional removals that only delete an entry if it is unchanged since it was read.
 
 use bytes::Bytes;
 use eggs_proto::pb::write_op::Op;
@@ -10,7 +10,7 @@ use crate::error::{Result, if_found};
 use crate::names::by_path::{done, done_at};
 use crate::upkeep::Upkeep;
 
-/// The living entry of a directory.
+/// The live entry that names a directory in its parent.
 #[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DirectoryEntry {

@@ -1,5 +1,5 @@
-//! Determines what keeps dead entries: snapshots, and the policies of the current and former locations of
-//! directories. The garbage collector follows the same rules.
+//! Determines why deleted entries must be retained: because of snapshots, or the policies of the current and
+//! former locations of directories. The garbage collector follows the same rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -14,7 +14,8 @@ use tokio::sync::OnceCell;
 use crate::error::{ClientError, Result};
 use crate::upkeep::Upkeep;
 
-/// One reading of the snapshot list, plus a cache of the directory locations that were fetched since.
+/// The snapshot list as read at one time, plus a cache of the current and former parents of directories that
+/// were fetched since.
 #[derive(Debug, Default)]
 pub struct Keepers {
     snapshots: Arc<SnapshotPaths>,
@@ -23,8 +24,8 @@ pub struct Keepers {
     purge_fence: Time,
     has_object_locks: bool,
     places: Mutex<Places>,
-    /// The error that prevented finding the path to a snapshot. The shards are not asked again for this
-    /// reading, because each attempt may take the whole timeout.
+    /// The error that prevented finding the path to a snapshot. The shards are not asked again until the
+    /// snapshot list is reread, because each attempt may take the whole timeout.
     failed: OnceLock<ClientError>,
 }
 
@@ -53,8 +54,8 @@ impl Keepers {
         Keepers::default().renewed(pins)
     }
 
-    /// Creates the `Keepers` for a later reading. If the snapshots are unchanged, the cached paths to them
-    /// are reused.
+    /// Creates the `Keepers` for a newer copy of the snapshot list. If the snapshots are unchanged, the
+    /// cached paths to them are reused.
     pub(crate) fn renewed(
         &self,
         pb::ListPinsReply { pins, read_at, is_partial, purge_fence, objects_locked_until }: pb::ListPinsReply,
@@ -84,13 +85,13 @@ impl Keepers {
         self.read_at
     }
 
-    /// Returns the purge fence: no snapshot of "now" that is missing from this reading contains entries that
-    /// died up to this time (GC-14).
+    /// Returns the time up to which deleted entries are safe to purge (the purge fence). A snapshot of "now"
+    /// that is missing from this list cannot contain entries that were deleted up to this time (GC-14).
     pub(crate) fn purge_fence(&self) -> Time {
         self.purge_fence
     }
 
-    /// Returns whether any file in the cluster may be locked until a date.
+    /// Returns whether any file in the cluster may have an object lock with an expiry date.
     pub(crate) fn has_object_locks(&self) -> bool {
         self.has_object_locks
     }
@@ -108,13 +109,13 @@ impl Keepers {
         (!pinned.is_empty()).then(|| pb::Removal { pinned, ..pb::Removal::default() })
     }
 
-    /// Returns the retention rule for the dead entries of a directory. `grace_ns` is how long everything is
-    /// kept after its death.
+    /// Returns the retention rule for the deleted entries of a directory. `grace_ns` is how long every entry
+    /// is retained after its deletion.
     pub async fn rule(&self, upkeep: &Upkeep, directory: InodeId, grace_ns: u64) -> Result<Rule> {
         self.with_places(upkeep, directory, |places| places.rule(directory, self.pins(), grace_ns)).await
     }
 
-    /// Returns whether a dead entry is a former name of a directory with its own versioning. S3 uses these
+    /// Returns whether a deleted entry is a former name of a directory with its own versioning. S3 uses these
     /// entries to find the predecessors of a bucket.
     pub async fn leads_to_versions(&self, upkeep: &Upkeep, entry: &pb::Entry) -> Result<bool> {
         let target = InodeId(entry.target);
@@ -183,7 +184,7 @@ impl Keepers {
         .await
     }
 
-    /// Returns the snapshot that is reached through a dead entry (GC-9).
+    /// Returns the snapshot whose path leads through a deleted entry (GC-9).
     pub fn pin_behind<'a>(
         &'a self,
         upkeep: &'a Upkeep,
@@ -218,7 +219,7 @@ impl Keepers {
         })
     }
 
-    /// Returns the snapshot that contains a dead entry, or is reached through it.
+    /// Returns the snapshot that contains a deleted entry, or whose path leads through that entry.
     pub(super) async fn pin_of(
         &self,
         upkeep: &Upkeep,

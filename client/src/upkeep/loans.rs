@@ -1,5 +1,5 @@
-//! Requests about shared contents: loans (references to ranges of other files), the nameless files that loans
-//! keep, and the versions that writers have marked.
+//! Requests about shared contents: loans (references to ranges of other files), the nameless files that are
+//! retained only for those references, and the versions that writers have marked for restriping.
 
 use eggs_proto::limits::BATCH_OPS_MAX;
 use eggs_proto::pb::{write_op, write_result};
@@ -11,7 +11,8 @@ use crate::error::{ClientError, Result, if_found};
 use crate::upkeep::Upkeep;
 
 impl Upkeep {
-    /// Ends loans of files on a shard. Returns how many nameless files were purged as a result.
+    /// Releases references (loans) to the data of files on a shard. Returns how many nameless files were
+    /// purged as a result.
     pub async fn return_loans(&self, shard: ShardId, op: pb::ReturnLoans) -> Result<u64> {
         match self.write(shard, write_op::Op::ReturnLoans(op)).await? {
             write_result::Result::Collect(reply) => Ok(reply.files),
@@ -19,13 +20,14 @@ impl Upkeep {
         }
     }
 
-    /// Notifies a shard that the loans of its garbage files have been returned.
+    /// Notifies a shard that the references (loans) from its garbage files to other files' data have been
+    /// released.
     pub async fn forget_loans(&self, shard: ShardId, op: pb::ForgetGarbage) -> Result<()> {
         self.write(shard, write_op::Op::ForgetGarbage(op)).await.map(drop)
     }
 
-    /// Lists the files after `after` that borrow from `lender`. Returns `None` if the lender no longer
-    /// exists.
+    /// Lists the files after `after` that share data from the source file `lender`. Returns `None` if the
+    /// source file no longer exists.
     pub async fn borrowers(
         &self,
         lender: InodeId,
@@ -36,8 +38,8 @@ impl Upkeep {
         if_found(self.client.shared.ask_about(lender, op).await)
     }
 
-    /// Returns the subset of `files` that were purged but are kept for their borrowers, each with the number
-    /// of bytes that it stores.
+    /// Returns the subset of `files` that were purged but are retained because other files share their data,
+    /// each with the number of bytes that it stores.
     pub async fn nameless(&self, files: Vec<InodeId>) -> Result<Vec<(InodeId, u64)>> {
         self.own_sizes(files, |file| file.nameless).await
     }
@@ -63,7 +65,7 @@ impl Upkeep {
         Ok(sizes)
     }
 
-    /// Lists the marked versions of a shard after `after`, sorted by id.
+    /// Lists the versions on a shard that are marked for restriping, after `after`, sorted by id.
     pub async fn marked_of_shard(
         &self,
         shard: ShardId,
@@ -75,7 +77,7 @@ impl Upkeep {
         Ok(page)
     }
 
-    /// Clears the marks of versions on a shard.
+    /// Clears the restriping marks of versions on a shard.
     pub async fn unmark(&self, shard: ShardId, files: Vec<u64>) -> Result<()> {
         for files in files.chunks(BATCH_OPS_MAX) {
             self.write(
@@ -87,8 +89,8 @@ impl Upkeep {
         Ok(())
     }
 
-    /// Returns whether a version that was created at `made_at` is known to be dead under the name with which
-    /// it was published.
+    /// Returns whether a version that was created at `made_at` is known to have been deleted or replaced
+    /// under the name with which it was published.
     pub async fn has_died(&self, marked: &pb::MarkedFile, made_at: Time) -> Result<bool> {
         // Only versions that were replaced while this version was being written precede it in the listing.
         const DEATHS: u32 = 16;
@@ -106,7 +108,7 @@ impl Upkeep {
             .is_some_and(|page| page.entries.iter().any(|entry| entry.owned && entry.target == marked.file)))
     }
 
-    /// Returns the directory with whose policies a marked version was written.
+    /// Returns the directory whose policies were used to write a version that is marked for restriping.
     ///
     /// # Errors
     /// `NotFound` if the directory was removed, so that its inherited policies are unknown.

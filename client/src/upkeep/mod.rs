@@ -1,6 +1,6 @@
 //! Maintenance calls for the janitor, and for tools that assess a cluster as the janitor does: files by shard
-//! and by disk, single blocks, trial files, and the dead entries that are no longer needed. Other programs do
-//! not need this module.
+//! and by disk, single blocks, trial files, and the deleted entries that are no longer needed. Other programs
+//! do not need this module.
 
 mod areas;
 mod claims;

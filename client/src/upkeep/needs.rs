@@ -1,4 +1,4 @@
-//! Gathers the facts that [`eggs_client_core::needs`] uses to decide whether a dead entry may be removed.
+//! Gathers the facts that [`eggs_client_core::needs`] uses to decide whether a deleted entry may be removed.
 
 use eggs_client_core::needs::{DeadName, Version};
 use eggs_proto::retention::ALL_VERSIONS;
@@ -9,8 +9,8 @@ use crate::error::{Result, if_found};
 use crate::upkeep::{Keepers, Upkeep};
 
 impl Keepers {
-    /// Gathers the facts about a dead entry of `directory`, including its `older` names. The caller has
-    /// already evaluated the entry's own retention, or overrides it.
+    /// Gathers the facts that decide whether a deleted entry of `directory` may be removed, including its
+    /// `older` names. The caller has already evaluated the entry's own retention, or overrides it.
     pub fn version<'a>(
         &'a self,
         upkeep: &'a Upkeep,
@@ -29,7 +29,8 @@ impl Keepers {
         })
     }
 
-    /// Returns the dead entries that the inode of a living or dead entry had before, newest first.
+    /// Returns the former names (deleted entries) of the inode that a live or deleted entry points to, newest
+    /// first.
     pub fn older_names<'a>(
         &'a self,
         upkeep: &'a Upkeep,

@@ -23,7 +23,8 @@ const CHECKED_AT_ONCE: usize = 16;
 /// lookup, and one snapshot keeps many entries.
 type Commands = Mutex<BTreeMap<(u64, String), String>>;
 
-/// A cache of directory locations. The entries of one directory share the same ancestors.
+/// A cache of the current and former parents of directories. The entries of one directory share the same
+/// ancestors.
 type Places = Mutex<BTreeMap<InodeId, pb::DirectoryPlaces>>;
 
 /// The context for checking which entries of a purge are still needed.
@@ -81,7 +82,7 @@ impl Upkeep {
 }
 
 impl PurgeCheck<'_> {
-    /// Returns the entries that must stay, and those that do not exist.
+    /// Returns the entries that must not be purged, and those that do not exist.
     pub async fn run(&self, entries: &[pb::DeadEntry]) -> Result<Vec<pb::Spared>> {
         let mut directories = BTreeMap::<InodeId, Vec<&pb::DeadEntry>>::new();
         for entry in entries {
@@ -115,8 +116,8 @@ impl PurgeCheck<'_> {
         Ok(spared)
     }
 
-    /// Returns the entries that must stay because `publish` replaced them elsewhere. The client checks this,
-    /// because the registry does not know the path of a purge.
+    /// Returns the entries that must not be purged because `publish` replaced them outside the purged tree.
+    /// The client checks this, because the registry does not know the path of a purge.
     pub async fn replaced(&self, entries: &[pb::DeadEntry]) -> Result<Vec<pb::Spared>> {
         let mut replaced = Vec::new();
         for asked in entries.chunk_by(|one, next| one.directory == next.directory) {
@@ -132,7 +133,7 @@ impl PurgeCheck<'_> {
     }
 
     /// Reads the requested entries of one directory. Consecutive entries share a request. An entry without a
-    /// time of death is a living entry.
+    /// deletion time is a live entry.
     async fn list(&self, directory: InodeId, asked: &[&pb::DeadEntry]) -> Result<Vec<pb::Entry>> {
         let mut left: BTreeSet<_> = asked.iter().map(|entry| (entry.name.clone(), entry.died_at)).collect();
         let mut found = Vec::new();
@@ -236,7 +237,8 @@ impl PurgeCheck<'_> {
             // The target was purged, so its former names no longer point to anything.
             published.kept_until = None;
         } else if let Some(top) = self.top {
-            // The same purge may have removed the directory just now.
+            // A purged directory does not count as outside the purged tree, because this same purge may have
+            // just removed it.
             published.is_outside = !self.is_within(published.directory, top).await?
                 && !self.is_purged(published.directory).await?;
         }
@@ -248,7 +250,7 @@ impl PurgeCheck<'_> {
         self.top.filter(|&top| !top.is_null() && top != InodeId::ROOT)
     }
 
-    /// Adds the facts about the S3 keys of which the entry's file is a version.
+    /// Adds to `version` the facts about the S3 keys under which the entry's file is a version.
     async fn locate_keys(&self, version: &mut Version, entry: &pb::Entry, places: &Places) -> Result<()> {
         let directory = version.name.directory;
         let Some(top) = self.subtree().filter(|_| !directory.is_anchor()) else { return Ok(()) };
@@ -261,8 +263,8 @@ impl PurgeCheck<'_> {
         Ok(())
     }
 
-    /// Returns whether a name became a version at a path outside the purge. A directory with its own
-    /// `versioning` takes its keys along when it moves.
+    /// Returns whether a name became a version at a path outside the purged tree. A directory with its own
+    /// `versioning` takes its S3 keys along when it moves.
     async fn is_key_outside(&self, name: &DeadName, top: InodeId, places: &Places) -> Result<bool> {
         let Some(since) = name.version_since else { return Ok(false) };
         let mut places = places.lock().await;

@@ -47,20 +47,21 @@ impl Upkeep {
         }
         let holes = longest_holes(&reader, (spans_max - needs as usize) / 2).await?;
         let options = CreateOptions { size_hint: Some(reader.size()), ..CreateOptions::default() };
-        // A file that was moved may be on a different shard than its directory, so pass the file to
-        // `StartEden` instead.
+        // A file that was moved may be on a different shard than its directory. Pass the file to `StartEden`
+        // in place of the directory, so that the rewrite is created on the file's shard.
         let beside = Directory { inode: file, ..directory.with_usual_parity()? };
         let writer = FileWriter::nameless(&beside, format!("inode {file}, rewritten"), &options);
         Ok(Rewrite { stream: reader.stream(0), reader, offset: 0, holes, writer })
     }
 
-    /// Returns how the policies of `directory` would change the storage of a file without pieces.
+    /// Returns how the policies of `directory` would change the storage of a file without shared ranges
+    /// (pieces).
     pub async fn change_of_spans(&self, file: InodeId, directory: &Directory) -> Result<Change> {
         Ok(directory.change_of_file(&self.client.spans(file).await?))
     }
 
-    /// Returns the spans of a file that are fitted (the cluster chooses their layout) where new spans would
-    /// be exact, or the reverse. Each comes with the fit that a new span would get.
+    /// Returns the spans of a file whose layout is chosen automatically (fitted) although new spans would get
+    /// a fixed layout, or the reverse. Each span comes with the mode (`Fit`) that a new span would get.
     pub async fn spans_of_other_fit(
         &self,
         file: InodeId,
@@ -79,10 +80,11 @@ impl Upkeep {
         self.swap_span(file, span, pb::swap_span::Change::SetFit(fit.into())).await
     }
 
-    /// Like [`Upkeep::change_of_spans`], but for a file with pieces. All files that it reads from are
-    /// considered, and their spans may have any size.
+    /// Like [`Upkeep::change_of_spans`], but for a file with shared ranges (pieces). All source files that it
+    /// reads from are considered, and their spans may have any size.
     pub async fn change_of_pieces(&self, file: InodeId, directory: &Directory) -> Result<Change> {
-        // Writers store small changes in blocks too, rather than inline.
+        // A small span that is already in blocks need not become inline, because writers store small changes
+        // in blocks too.
         let of_span = |span: &Span| match span.blocks {
             Some(_) => directory.change_of_span(span, Rules::never_inline),
             None => directory.change_of_span(span, Rules::storage),
@@ -106,7 +108,7 @@ impl Upkeep {
         let mut waiting = vec![(file, has_pieces)];
         let mut seen = BTreeSet::new();
         while let Some((file, is_passed)) = waiting.pop() {
-            // A lender may be deleted when its borrower is restriped.
+            // A source file (lender) may be deleted when the file that shares its data is restriped.
             let spans = if_found(self.client.spans(file).await)?.unwrap_or_default();
             sum = spans.iter().fold(sum, &add);
             if is_passed {
@@ -117,8 +119,8 @@ impl Upkeep {
         Ok(sum)
     }
 
-    /// Returns the files that a file's pieces refer to, each with whether reads pass through it to further
-    /// files.
+    /// Returns the source files that a file's shared ranges refer to, each with whether reads continue
+    /// through that source to further files.
     pub async fn lenders(&self, file: InodeId) -> Result<BTreeSet<(InodeId, bool)>> {
         let mut offset = 0;
         let mut lenders = BTreeSet::new();

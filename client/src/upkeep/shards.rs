@@ -9,7 +9,7 @@ use crate::error::{ClientError, Refusal, Result, if_found};
 use crate::types::Span;
 use crate::upkeep::Upkeep;
 
-/// An eden file (unpublished file) that holds copies which will become blocks of a span.
+/// An unfinished (eden) file that contains new copies of blocks, which will become blocks of a span.
 pub use pb::EdenReply as Placement;
 
 impl Upkeep {
@@ -81,7 +81,7 @@ impl Upkeep {
         Ok(page)
     }
 
-    /// Lists the blocks and loans of a shard that are no longer needed.
+    /// Lists the blocks and the references to shared data (loans) of a shard that are no longer needed.
     pub async fn garbage_of_shard(
         &self,
         shard: ShardId,
@@ -110,8 +110,9 @@ impl Upkeep {
         Ok(page.and_then(|page| page.spans.into_iter().next()))
     }
 
-    /// Places copies of blocks, for spans of files on one shard. Returns a result for each request. Hosts
-    /// that this client has found unresponsive get a copy only if no other host can accept it.
+    /// Asks the shard to choose disks for new copies of blocks, for spans of files on that shard. Returns a
+    /// result for each request. Hosts that this client has found unresponsive get a copy only if no other
+    /// host can accept it.
     pub async fn place_replacements(
         &self,
         shard: ShardId,

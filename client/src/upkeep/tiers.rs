@@ -68,8 +68,8 @@ impl Upkeep {
         eden.give_blocks(file, span.offset, Change::ToDisks).await
     }
 
-    /// Re-encodes a fitted span. The shard may choose a wider or stronger layout than `to`, but no other
-    /// layout.
+    /// Re-encodes a span whose layout is chosen automatically (a fitted span). The shard may choose a wider
+    /// or stronger layout than `to`, but no other layout.
     pub async fn refit(&self, file: InodeId, span: &Span, to: pb::SpanLayout) -> Result<()> {
         let stored = StoredSpan::from_wire(span.clone()).map_err(ClientError::protocol)?;
         let (storage, first_block) = stored.refitted(to).map_err(ClientError::protocol)?;
@@ -92,7 +92,7 @@ impl Upkeep {
             PreparedSpan::blocks(bytes, storage, &mut SpareBuffers::default())
         });
         let prepared = coding.await.map_err(ClientError::protocol)??;
-        // The eden file must be on the shard of the file.
+        // The temporary (eden) file must be on the same shard as the original file.
         let beside = Directory { inode: file, ..beside.clone() };
         let mut eden =
             EdenFile::new(&beside, format!("inode {file}, stored again").into(), Default::default());
@@ -195,7 +195,7 @@ impl Upkeep {
         self.client.list_exports().await
     }
 
-    /// Records the state of an export after a round.
+    /// Records the state of an export to a bucket after one of its runs (rounds).
     pub async fn report_export(&self, export: pb::Export) -> Result<()> {
         self.client.change_export(change_export::Change::Report(export)).await.map(drop)
     }
@@ -236,8 +236,8 @@ impl Upkeep {
         }
     }
 
-    /// Rechecks suspects with both the shard and the bucket, because objects may have been written after
-    /// their shard was queried, or erased after they were listed.
+    /// Rechecks objects that appear to belong to no file, with both the shard and the bucket, because objects
+    /// may have been written after their shard was queried, or erased after they were listed.
     async fn confirm(
         &self,
         bucket: BlockServiceId,

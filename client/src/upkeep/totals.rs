@@ -9,14 +9,14 @@ use futures_util::stream::{self, StreamExt};
 use crate::totals::unpropagated::Unpropagated;
 use crate::upkeep::Upkeep;
 
-/// Maximum number of operations in one request, which blocks all shards of a host. A counting step touches
-/// hundreds of rows, so it is sent alone.
+/// Maximum number of operations in one request, because a request blocks all shards of a host. An operation
+/// that counts a directory's entries touches hundreds of rows, so it is sent alone.
 const OPS_AT_ONCE: usize = 64;
 const REQUESTS_IN_FLIGHT: usize = 8;
 
 impl Upkeep {
-    /// Lists the inodes whose changes have not been propagated to the root. The requests do not wake idle
-    /// groups, so the replies may be stale.
+    /// Lists the inodes whose changes have not been propagated to the totals of the root. The requests do not
+    /// wake idle replication groups, so the replies may be stale.
     pub fn unpropagated(&self) -> Unpropagated {
         Unpropagated::new(&self.client, Time::ZERO, true)
     }

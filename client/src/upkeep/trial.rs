@@ -29,7 +29,7 @@ impl Upkeep {
         let policies = directory.policies();
         let spans = || policies.span.iter().flat_map(|span| &span.rules);
         let blocks = || policies.block.iter().flat_map(|block| &block.rules);
-        // The applicable rule can change only just above one of these sizes.
+        // The applicable layout rule can change only just above one of these file sizes.
         let of_blocks =
             spans().flat_map(|span| blocks().map(|block| block.max_size.saturating_mul(span.data)));
         let mut limits: Vec<u32> = spans().map(|span| span.max_size).chain(of_blocks).chain([0]).collect();
@@ -74,7 +74,7 @@ impl Upkeep {
         size: u32,
     ) -> Result<(String, Verified)> {
         let prepare = move || {
-            // The period is a prime, so that neighbouring cells differ.
+            // The byte pattern repeats with a prime period, so that neighbouring cells differ.
             let contents: BytesMut = (1..=251u8).cycle().take(size as usize).collect();
             PreparedSpan::new(contents, &rules, &mut SpareBuffers::default())
         };

@@ -106,8 +106,8 @@ impl Trees {
     }
 
     /// Runs one round of an export, which updates the bucket to the directory's state at the instant `at`. If
-    /// the bucket has the state at `since`, this sends only the difference. Otherwise it compares with the
-    /// bucket, and removes only objects that the export `id` has written.
+    /// the bucket already has the state at `since`, this sends only the difference. Otherwise it compares the
+    /// directory with the bucket, and removes only objects that the export `id` has written.
     pub fn export<'a>(
         &'a self,
         id: u64,
@@ -162,7 +162,7 @@ enum BucketSyncDirection {
 /// State shared by the tasks of one copy.
 struct BucketSyncJob {
     run: OperationRun,
-    /// Checks the existing files that an import would keep for lost data.
+    /// Checks for lost data in the existing files that an import would otherwise leave unchanged.
     damage: crate::damage::DamageCheck,
     bucket: Bucket,
     direction: BucketSyncDirection,

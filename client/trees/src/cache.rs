@@ -13,7 +13,7 @@ use crate::run::OperationRun;
 use crate::transfer::TransferMemoryBudget;
 use crate::{About as _, ClusterPath, Error, Event, Operation, Result, TreePath, Trees};
 
-/// Maximum memory reserved for one file.
+/// Maximum number of bytes of the memory budget that one file reserves.
 const FILE_BYTES_MAX: u64 = 32 << 20;
 
 /// The action that [`Trees::cache`] applies to each file.

@@ -20,7 +20,7 @@ pub enum Algorithm {
 options! {
     /// Options of [`Trees::checksum`].
     pub struct ChecksumOptions {
-        /// CRC-32 by default.
+        /// The checksum algorithm. Defaults to CRC-32.
         algorithm: Algorithm,
         /// Reads the file even for CRC-32, instead of using the stored checksum.
         always_read: bool,
@@ -33,7 +33,7 @@ options! {
 pub struct Checksum {
     /// The checksum in lower-case hex, as `sha256sum` and `b3sum` print it.
     pub hex: String,
-    /// The attributes of the version that has this checksum.
+    /// The attributes of the file version that has this checksum.
     pub metadata: Metadata,
 }
 

@@ -1,4 +1,4 @@
-//! Copies within the cluster.
+//! Copies files and directory trees from one path in the cluster to another.
 
 use std::sync::Arc;
 
@@ -69,7 +69,7 @@ pub(crate) struct CopyTree {
     /// user.
     exactly: bool,
     keeps_access_times: bool,
-    /// Whether copies may share the bytes of their originals.
+    /// Whether copies may share stored data with their originals instead of duplicating it.
     shares: bool,
     /// Whether files are stored according to the policies of the original directories. The copied directories
     /// receive those policies afterwards.
@@ -79,7 +79,8 @@ pub(crate) struct CopyTree {
 
 pub(crate) struct TreeCopyDestination {
     path: TreePath,
-    /// The parent of the copy until the directory is entered, and then the copy.
+    /// The directory that will contain the copy. Once the walk enters the source directory, this is replaced
+    /// by the copy itself.
     directory: Directory,
     attributes: NewAttributes,
     more: MoreAttributes,
@@ -202,7 +203,8 @@ impl CopyTree {
         }
     }
 
-    /// Reports a historical original whose attributes come from a later instant than the one being copied.
+    /// Reports a file or directory that is copied from history if its attributes date from after the instant
+    /// being copied.
     fn report_if_later(&self, found: &Metadata, path: impl FnOnce() -> TreePath) {
         if self.exactly && found.is_later {
             self.transfer.note_not_kept(path(), NotKept { former_attributes: 1, ..NotKept::default() });
@@ -352,8 +354,8 @@ impl CopyTree {
         self.send(&file, found, &from, &to, into).await
     }
 
-    /// Copies entries of the directory `source` at `from`, except directories, into the one at `to`. Returns
-    /// true if some were refused.
+    /// Copies the non-directory `entries` of the directory `source`, whose path is `from`, into the directory
+    /// at `to`. Returns true if some entries were refused.
     pub(crate) async fn copy_files(
         &self,
         source: InodeId,
@@ -415,7 +417,7 @@ impl PageVisitor for CopyTree {
         self.copy_files(node.inode, &node.path, &node.state.path, &node.state.directory, entries).await
     }
 
-    /// Sets the times last, because adding files changes them.
+    /// Sets the timestamps of a copied directory. This is done last, because adding files changes them.
     async fn leave(&self, node: &PagedDirectory<TreeCopyDestination>) -> Result {
         if !self.exactly {
             self.filling.leave(node.state.directory.inode());

@@ -21,7 +21,7 @@ options! {
         /// Within the cluster, writes a full copy of the data even where the `share` policy lets copies share
         /// it.
         no_share: bool,
-        /// Reads sources in the cluster as they were at this time. An unset time is the present.
+        /// Reads sources in the cluster as they were at this time. An unset time means now.
         at: Time,
         /// Makes `get` copy the readable parts of damaged files: see
         /// [`Event::Salvaged`](crate::Event::Salvaged). Large files do not resume.
@@ -46,8 +46,8 @@ pub struct Copied {
     pub files: u64,
     /// Total size of the copied files, including holes and data that an interrupted run had already copied.
     pub bytes: u64,
-    /// Local files that a recursive `get` has overwritten, although they had the size and time of their
-    /// originals.
+    /// Number of local files that a recursive `get` overwrote although they had the same size and
+    /// modification time as their originals.
     pub overwritten_same: u64,
     pub not_kept: NotKept,
 }
@@ -56,7 +56,7 @@ pub struct Copied {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NotKept {
-    /// Files with several names, each of which becomes a file of its own.
+    /// Number of hard-linked files whose names were copied as separate files.
     pub hard_links: u64,
     /// Files and directories with extended attributes that this user may not read or set, or that do not fit
     /// at the destination.

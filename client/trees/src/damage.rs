@@ -9,8 +9,8 @@ use tokio::sync::{OnceCell, Semaphore};
 use crate::run::OperationRun;
 use crate::{Error, Event, Result};
 
-/// Maximum number of files checked concurrently. Each holds a batch of 8 MiB in memory, plus its parity in
-/// the worst case.
+/// Maximum number of files checked concurrently. Each check buffers 8 MiB of data, plus the parity of that
+/// data in the worst case.
 const FILES_AT_ONCE: usize = 8;
 
 /// Checks the files of one cluster during one sync.

@@ -1,8 +1,8 @@
 //! Compares a tree at two instants. Only directories that have changed since the first instant are listed. In
 //! a large directory, only the changed names are listed.
 //!
-//! A removed name, or a new name for an old inode, may be one end of a move. Such names are therefore held
-//! back until the rest has been compared.
+//! A removed name may be the source of a move, and a new name for an old inode may be the destination of one.
+//! Reporting such names is therefore deferred until the rest of the tree has been compared.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -18,8 +18,8 @@ use crate::run::OperationRun;
 use crate::walk::{self, Entered, Visitor, with_attributes};
 use crate::{About, Change, ClusterPath, Difference, Error, Event, Operation, Result, TreePath, Trees};
 
-/// Maximum number of inodes whose names are held back, at about 300 bytes each. Moves beyond this limit are
-/// reported as a removal and an addition.
+/// Maximum number of inodes whose names are buffered to detect moves, at about 300 bytes each. Moves beyond
+/// this limit are reported as a removal and an addition.
 const HELD_MAX: usize = 1 << 18;
 
 /// How entries are matched between the two instants.
@@ -38,7 +38,7 @@ pub(crate) enum Matching {
 pub struct Differences {
     pub added: u64,
     pub removed: u64,
-    /// Includes paths of which only the attributes have changed.
+    /// Number of modified paths, including paths where only the attributes changed.
     pub modified: u64,
     pub moved: u64,
 }
@@ -81,20 +81,21 @@ impl Trees {
 struct Differ {
     run: OperationRun,
     census: Census,
-    /// The views at `from` and `to`.
+    /// Views of the filesystem at the two instants being compared, `from` and `to`.
     views: [View; 2],
     matching: Matching,
     counts: Arc<Mutex<Differences>>,
     held: Mutex<MoveCandidates>,
 }
 
-/// Names that may be one end of a move, keyed by inode. A file with hard links may have several.
+/// Names that may be the source or the destination of a move, keyed by inode. A file with hard links may have
+/// several.
 #[derive(Default)]
 struct MoveCandidates {
     gone: BTreeMap<InodeId, Vec<DiffEntry>>,
     come: BTreeMap<InodeId, Vec<DiffEntry>>,
-    /// Whether removed names are now reported immediately instead of being held back. `reports_come` does the
-    /// same for added names.
+    /// Whether removed names are now reported immediately instead of being buffered to detect moves.
+    /// `reports_come` does the same for added names.
     reports_gone: bool,
     reports_come: bool,
 }
@@ -229,8 +230,8 @@ impl Differ {
         self.report([before, Some(found)], None, below)
     }
 
-    /// Reports a difference. If `change` is `None`, the sides determine whether the entry was added, removed
-    /// or moved.
+    /// Reports a difference. If `change` is `None`, the entry is reported as added, removed or moved,
+    /// depending on the instants (`sides`) at which it exists.
     fn report(&self, sides: Node, change: Option<Change>, below: &mut Vec<Node>) -> Result {
         let (change, shown) = match &sides {
             [Some(_), Some(after)] => (change.unwrap_or(Change::Moved), after),
@@ -315,7 +316,7 @@ impl Visitor for Differ {
     }
 }
 
-/// The entries of a directory at one of the instants.
+/// The entries of a directory at one of the two instants being compared.
 struct Side {
     listing: Option<(Listing, TreePath)>,
     /// The current page in reverse order, so that the next entry is last.

@@ -14,8 +14,8 @@ use crate::error::unless_refused;
 
 /// Maximum number of cached paths.
 const FOUND_MAX: usize = 1000;
-/// Time limit for checking the paths of one list, so that grants and keys can still be listed while a shard
-/// is down.
+/// Time limit for checking the directory paths in a list of grants or access keys, so that the list can still
+/// be shown while a shard is down.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 const CHECKS_AT_ONCE: usize = 64;
 

@@ -16,7 +16,8 @@ pub struct ListedEntry {
     pub link: Option<Bytes>,
     /// Whether this is the path that was given, and not an entry in it.
     pub is_itself: bool,
-    /// For a dead entry, the same value as [`Version::ended_by`](eggs_client::Version::ended_by).
+    /// For a directory entry that no longer exists, the login that deleted, replaced or moved it, as in
+    /// [`Version::ended_by`](eggs_client::Version::ended_by).
     pub ended_by: Option<String>,
 }
 
@@ -61,7 +62,7 @@ impl Totals {
     }
 }
 
-/// One path that differs.
+/// A path that differs between two instants of a tree.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Difference {
@@ -84,7 +85,8 @@ pub enum Change {
     Removed,
     /// The name now points to another version or another file.
     Modified,
-    /// The version is the same, but its mode, owner, modification time or extended attributes have changed.
+    /// The file version is the same, but its mode, owner, modification time or extended attributes have
+    /// changed.
     Attributes,
     /// The entry was moved. A moved directory counts as one difference, and changes inside it are reported
     /// under its new path.

@@ -1,4 +1,4 @@
-//! Errors of tree operations. Each has a subject and a reason in POSIX wording.
+//! Errors of tree operations. Each has a subject (the path that it concerns) and a reason in POSIX wording.
 
 use std::sync::Arc;
 use std::{fmt, io};
@@ -57,7 +57,8 @@ pub enum Hint {
     /// The directory exists. [`UndeleteOptions::at`](crate::UndeleteOptions::at) restores what was deleted in
     /// it.
     UndeleteAt,
-    /// Undelete the parent directory first, or give an instant at which it existed and a new path.
+    /// Undelete the parent directory first, or specify both a new path and an instant at which the parent
+    /// existed.
     UndeleteParent,
     /// The source is a directory. Use [`CopyOptions::recursive`](crate::CopyOptions::recursive).
     CopyRecursively,
@@ -178,8 +179,8 @@ impl Error {
         }
     }
 
-    /// Converts a client error from reading a file's contents. The error is not final if only this file's
-    /// blocks are unreachable.
+    /// Converts a client error from reading a file's contents. If only this file's blocks are unreachable,
+    /// the resulting error does not abort the whole operation.
     pub(crate) async fn of_contents(
         client: &Client,
         file: InodeId,
@@ -226,7 +227,7 @@ impl Error {
         self.kind == ErrorKind::Unreachable || self.refusal() == Some(Refusal::Busy)
     }
 
-    /// Returns whether other paths would fail too.
+    /// Returns whether the error aborts the whole operation, because other paths would fail too.
     pub fn is_final(&self) -> bool {
         !matches!(self.kind, ErrorKind::Refused | ErrorKind::Incomplete)
     }

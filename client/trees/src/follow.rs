@@ -1,19 +1,18 @@
-//! Continuously mirrors a directory of another cluster, in rounds. The follower only reads the source
-//! cluster, and stores all its state at the destination.
+//! Continuously mirrors a directory of another cluster, in repeated sync rounds. The follower only reads the
+//! source cluster, and stores all its state at the destination.
 //!
-//! A round
+//! Each round:
 //!
 //! 1. waits for an instant at which the source is not being removed ([`source`]), and refuses a source
-//!    without
-//!    files;
+//!    without files;
 //! 2. stops for confirmation if the destination may have data that the source lacks ([`replica`]);
-//! 3. replays the source's moves, which only serves to save copying ([`moves`]);
-//! 4. syncs that instant, skipping whatever is unchanged at both ends since the last complete round
-//!    ([`crate::sync::earlier`]);
+//! 3. replays the source's moves, purely to avoid copying the moved files again ([`moves`]);
+//! 4. syncs the source as of that instant, skipping whatever is unchanged in both source and destination
+//!    since the last complete round ([`crate::sync::earlier`]);
 //! 5. takes a snapshot of the destination, records the round ([`record`]), and removes the older snapshot.
 //!
 //! An interrupted round does not need to be undone or repeated for the same instant, because the next round
-//! treats its writes as changes.
+//! treats the interrupted round's writes as changes.
 
 mod moves;
 mod record;
@@ -58,17 +57,18 @@ impl FollowOptions {
     pub const EVERY: Duration = Duration::from_secs(10);
 }
 
-/// A complete round of a [`Follower`].
+/// The result of one complete sync round of a [`Follower`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Round {
     /// The instant of the source that the destination now matches.
     pub at: Time,
-    /// The snapshot of the destination that keeps this state.
+    /// The name of the snapshot that preserves the destination as this sync round left it.
     pub snapshot: String,
-    /// False if the round changed nothing, in which case `snapshot` comes from an earlier round.
+    /// False if the sync round changed nothing, in which case `snapshot` comes from an earlier round.
     pub is_changed: bool,
-    /// Files and directories that were moved as in the source, and not copied again.
+    /// Number of files and directories that were not copied again, because their move in the source was
+    /// replayed at the destination.
     pub moved: u64,
     /// Sync statistics, which count only the files that were compared.
     pub synced: Synced,
@@ -91,11 +91,11 @@ pub struct Follower {
     replica: Option<FollowDestination>,
     is_confirmed: bool,
     last: Option<LastRound>,
-    /// The last failure reported since the last round, to avoid reporting it repeatedly.
+    /// The last failure reported since the last sync round, stored to avoid reporting it repeatedly.
     reported: String,
 }
 
-/// State from the last round that saves work in the next one.
+/// State from the last sync round that saves work in the next one.
 #[derive(Debug)]
 struct LastRound {
     at: Time,
@@ -165,8 +165,8 @@ impl Follower {
         })
     }
 
-    /// Lets the next round replace the destination's contents. A snapshot keeps the old contents for 30 days.
-    /// Later rounds need a new confirmation.
+    /// Lets the next sync round replace the destination's contents. A snapshot preserves the old contents for
+    /// 30 days. Later rounds need a new confirmation.
     pub fn confirm(&mut self) {
         self.is_confirmed = true;
         self.lookout.hurry();
@@ -176,14 +176,15 @@ impl Follower {
         match error.kind() {
             ErrorKind::Invalid | ErrorKind::Stopped => true,
             _ if error.is_transient() || error.kind() == ErrorKind::Incomplete => false,
-            // The paths may be mistyped.
+            // Do not retry if the destination has never been found or created, because the paths may be
+            // mistyped.
             _ if self.copy.is_none() => true,
             _ if error.refusal() == Some(Refusal::PermissionDenied) => is_new_connection,
             _ => matches!(error.hint(), Some(Hint::ConfirmFollow | Hint::FollowAfresh)),
         }
     }
 
-    /// Waits for the source and attempts one round. Sets `began` when the wait is over.
+    /// Waits for the source and attempts one sync round. Sets `began` when the wait is over.
     async fn attempt(&mut self, run: &OperationRun, began: &mut Instant) -> Result<Round> {
         let source = self.wait(run).await?;
         *began = Instant::now();
@@ -254,8 +255,8 @@ impl Follower {
         })
     }
 
-    /// Snapshots the result of an incomplete round. A failover goes back to the newest snapshot, so it must
-    /// contain the files that were copied.
+    /// Snapshots the result of an incomplete sync round. A failover goes back to the newest snapshot, so that
+    /// snapshot must contain the files that were copied.
     async fn keep_incomplete(
         &self,
         replica: &FollowDestination,
@@ -297,8 +298,8 @@ impl Follower {
         Err(Error::refused(&self.from, "the source has no files, so the copy is left unchanged"))
     }
 
-    /// Checks that the destination may be replaced, and records that the following changes are made by this
-    /// follower.
+    /// Checks that the destination's contents may be replaced, and records that upcoming changes to the
+    /// destination are made by this follower.
     async fn claim(
         &mut self,
         source: &Client,
@@ -320,7 +321,8 @@ impl Follower {
         Ok(record)
     }
 
-    /// Copies the source's changes. If there is no `complete` round to continue from, everything is compared.
+    /// Copies the source's changes. If there is no `complete` earlier sync round to continue from, everything
+    /// is compared.
     fn copy_changes<'a>(
         &'a self,
         source: &'a Client,
@@ -354,7 +356,8 @@ impl Follower {
         let client = &self.trees.client;
         let from = source.census_after(settled.at).await.about(&self.from)?;
         let to = client.census_after(client.now()).await.about(&self.to)?;
-        // Include the last round's moves, because the destination also counts those as changes.
+        // Include the moves that the last sync round replayed, because the destination also counts them as
+        // changes.
         let last = self.last.as_ref().filter(|last| last.at == complete.at());
         let mut copies = last.map(|last| last.directories.clone()).unwrap_or_default();
         copies.extend(&moves.directories);

@@ -93,7 +93,7 @@ async fn get(
     };
     run.each(plan.files, fetch).await?;
     // If `into` is set, the tree is copied below an existing directory and always gets its attributes once
-    // filled, so it needs no note.
+    // filled, so it needs no resume note to mark it as partly filled.
     let half_filled = match &plan.trees[..] {
         [root] if root.state.attributes.is_some() && !into => begin_to_fill(&root.state.local),
         _ => None,
@@ -172,8 +172,8 @@ impl GetPlan<'_> {
 }
 
 /// Reports that copying to `local` is about to overwrite a file. `shown` is the human-readable form of that
-/// path. A file with the size and time of its original is only counted, because a second run finds everything
-/// that the first one copied.
+/// path. A file with the size and time of its original is counted but not reported, because a repeated `get`
+/// would otherwise report everything that the first run copied.
 fn report_overwriting(
     transfer: &Transfer,
     local: &Path,

@@ -17,7 +17,8 @@ pub async fn expand(view: &View, typed: &[ClusterPath]) -> Result<Vec<ClusterPat
     expand_in(view, typed, GlobNameScope::Living).await
 }
 
-/// Like `expand`, but the last component of a pattern also matches dead names.
+/// Like `expand`, but the last component of a pattern also matches former names: those that were deleted,
+/// replaced or moved away.
 pub async fn expand_dead(view: &View, typed: &[ClusterPath]) -> Result<Vec<ClusterPath>> {
     expand_in(view, typed, GlobNameScope::Dead).await
 }
@@ -32,11 +33,12 @@ pub async fn expand_deleted(view: &View, typed: &[ClusterPath]) -> Result<Vec<Cl
 enum GlobNameScope {
     Living,
     Dead,
-    /// Dead names that still own their target, because it was deleted and not moved.
+    /// Former names whose target was deleted rather than moved, so that the name still owns the target.
     Deleted,
 }
 
-/// Expands patterns. The last component of a pattern matches living names and the names selected by `last`.
+/// Expands patterns. The last component of a pattern matches current names and the former names selected by
+/// `last`.
 async fn expand_in(view: &View, typed: &[ClusterPath], last: GlobNameScope) -> Result<Vec<ClusterPath>> {
     let mut paths = Vec::with_capacity(typed.len());
     for path in typed {
@@ -46,7 +48,7 @@ async fn expand_in(view: &View, typed: &[ClusterPath], last: GlobNameScope) -> R
             Vec::new()
         };
         if last != GlobNameScope::Living {
-            // Remove duplicates, because a living name may also have dead versions.
+            // Remove duplicates, because a current name may also have former versions.
             found.sort_by(|a, b| a.as_bytes().cmp(b.as_bytes()));
             found.dedup();
         }
@@ -66,7 +68,7 @@ async fn exists(view: &View, path: &ClusterPath) -> Result<bool> {
     Ok(unless_refused(view.resolve(path).await).about(path)?.is_some())
 }
 
-/// Returns whether the path exists, or is among the dead names selected by `names`.
+/// Returns whether the path exists, or is among the former (dead) names selected by `names`.
 async fn is_among(view: &View, path: &ClusterPath, names: GlobNameScope) -> Result<bool> {
     Ok(exists(view, path).await? || names != GlobNameScope::Living && has_died(view, path, names).await?)
 }
@@ -128,8 +130,8 @@ async fn matching(view: &View, path: &ClusterPath, last: GlobNameScope) -> Resul
     Ok(found)
 }
 
-/// Appends a directory's matching names, living or dead, to `found`. Returns false if there are too many. As
-/// in shells, a leading dot must be matched explicitly.
+/// Appends a directory's matching names, current or former, to `found`. Returns false if there are too many.
+/// As in shells, a leading dot must be matched explicitly.
 async fn names_in(
     view: &View,
     directory: &ClusterPath,
@@ -153,7 +155,7 @@ async fn names_in(
         let names = entries.map(|entry| entry.name);
         let names = names.filter(|name| pattern.matches(name) && (name[0] != b'.' || text[0] == b'.'));
         let mut paths: Vec<ClusterPath> = names.map(|name| directory.join(&name)).collect();
-        // A name may have many dead versions.
+        // Remove duplicates, because a name may have many former versions.
         paths.dedup();
         found.append(&mut paths);
         if found.len() > MATCHES_MAX {

@@ -125,8 +125,8 @@ impl History {
         Ok(Some(Revision { version, earlier, can_undelete, object }))
     }
 
-    /// Returns the S3 version id of `version`. Both lists are ordered by end time, so this advances the S3
-    /// list until it reaches the version.
+    /// Returns the S3 version id of `version`. The name's versions and its S3 versions are both ordered by
+    /// the time they stopped being current, so this advances the S3 list until it reaches `version`.
     async fn id_of(&mut self, version: &Version) -> eggs_client::Result<Option<VersionId>> {
         let Some(of_key) = &mut self.of_key else { return Ok(None) };
         let end = version.died_at.unwrap_or(Time::MAX);
@@ -157,8 +157,8 @@ impl History {
         }
     }
 
-    /// Fails if something that was in the directory at `at` has been removed permanently, so that it is
-    /// unknown whether the name existed then.
+    /// Fails if an entry that was in the directory at `at` has been removed permanently, because it is then
+    /// unknown whether this history's name existed at that time.
     async fn check_kept(&self, at: Time) -> eggs_client::Result<()> {
         let directory = self.client.names_in(self.versions.directory(), self.path.parent().to_string())?;
         unless_missing(directory.at(at).lookup(self.path.name().unwrap_or_default()).await).map(drop)

@@ -81,7 +81,8 @@ impl Visitor for OrderedTree {
     type Node = OrderedWalkNode;
     const IN_ORDER: bool = true;
 
-    /// Reports the entries up to the next directory, whose contents come before the rest.
+    /// Reports the entries up to the next subdirectory, whose contents must be reported before the remaining
+    /// entries.
     async fn enter(&self, node: &mut OrderedWalkNode, entered: &mut Entered<OrderedWalkNode>) -> Result {
         while let Some(entry) = node.next.take() {
             self.read_ahead(node).await?;
@@ -113,8 +114,8 @@ impl OrderedTree {
         self.run.report(Event::Walked { path, entry, has_more })
     }
 
-    /// Reads the next entry. A refusal ends only this directory. It can occur in a historical view, which may
-    /// lack names whose old versions have been collected.
+    /// Reads the next entry. A refusal stops only the listing of this directory. Refusals can occur in a
+    /// historical view, which may lack names whose old versions have been garbage-collected.
     async fn read_ahead(&self, node: &mut OrderedWalkNode) -> Result {
         while node.next.is_none() {
             match node.listing.next().await {

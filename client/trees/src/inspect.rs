@@ -19,7 +19,7 @@ use crate::{About, ClusterPath, Disks, Error, ObjectVersion, Result, Trees};
 pub struct Inspection {
     pub metadata: Metadata,
     pub details: Details,
-    /// The pieces of a file that shares contents with other files.
+    /// The shared ranges (pieces) of a file that shares data with other files.
     pub pieces: Vec<Piece>,
     /// The S3 object version. Set only for a file in the current view.
     pub object: ObjectVersion,
@@ -56,8 +56,8 @@ impl Trees {
                     let stored =
                         tokio::try_join!(client.pieces(resolved.inode), client.spans(resolved.inode));
                     if stored.as_ref().is_err_and(ClientError::is_not_found) {
-                        // The file was collected after the lookup. Repeat the lookup to get the appropriate
-                        // error.
+                        // The file was garbage-collected after the lookup. Repeat the lookup to get the
+                        // appropriate error.
                         view.lookup(path.as_bytes()).await.about(path)?;
                     }
                     let spans;

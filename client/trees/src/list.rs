@@ -1,5 +1,5 @@
-//! Lists the living or dead entries of a path, as `ls` does. Works page by page, so that a directory with
-//! millions of entries is not held in memory.
+//! Lists the current or former (dead) entries of a path, as `ls` does. Works page by page, so that a
+//! directory with millions of entries is not held in memory.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -30,13 +30,15 @@ options! {
         /// Fills in [`Entry::metadata`] and [`ListedEntry::link`].
         details: bool,
         /// Lists entries that were deleted, replaced or moved away. If the path is not currently a directory,
-        /// lists the dead versions of that name.
+        /// lists the former versions of that name.
         dead: bool,
-        /// Restricts dead entries to those that can be undeleted.
+        /// Restricts a listing of former (dead) entries to those that can be undeleted.
         only_deleted: bool,
-        /// Restricts dead entries to those that died at this time or later.
+        /// Restricts a listing of former (dead) entries to those that were deleted, replaced or moved at this
+        /// time or later.
         died_since: Option<Time>,
-        /// Restricts dead entries to those that died before this time.
+        /// Restricts a listing of former (dead) entries to those that were deleted, replaced or moved before
+        /// this time.
         died_before: Option<Time>,
         /// The order within each directory.
         order: Order,
@@ -136,7 +138,7 @@ impl TreeLister {
         walk::visit(self.clone(), vec![(path.into(), inode)], &self.run).await
     }
 
-    /// Lists one directory, and adds those that must be listed after it to `below`.
+    /// Lists one directory, and adds to `below` the subdirectories that must be listed next.
     async fn directory(&self, path: &TreePath, inode: InodeId, below: &mut Vec<Node>) -> Result {
         let ListingOptions { dead, died_since, died_before, details, order, reverse, recursive, .. } =
             self.options;
@@ -150,8 +152,8 @@ impl TreeLister {
             let page = match listing.next_page_with_logins().await.about(path) {
                 Ok(Some(page)) => page,
                 Ok(None) => break Ok(()),
-                // Some names have lost their versions for that instant. Report the other names before the
-                // error.
+                // For some names, the version at the requested instant is no longer retained. Report the
+                // other names before the error.
                 Err(error) if listing.has_ended() && !error.is_final() => break Err(error),
                 Err(error) => return Err(error),
             };
@@ -180,17 +182,18 @@ impl TreeLister {
         self.report(all).await.and(end)
     }
 
-    /// Lists the dead versions of one name. Returns false if there are none.
+    /// Lists the former versions of one name. Returns false if there are none.
     async fn deaths(&self, path: &ClusterPath) -> Result<bool> {
         let Some(name) = path.name() else { return Ok(false) };
-        // Filter by period locally, so that a name that died outside the period is not reported as missing.
+        // Filter by period on the client, so that a name that was removed outside the period is not reported
+        // as missing.
         let prefix = name.to_vec().into();
         let attributes = self.options.details;
         let options = ListOptions { dead: true, prefix, attributes, ..ListOptions::default() };
         let mut listing = self.view.list(path.parent().as_bytes(), options).await.about(path)?;
         let mut has_died = false;
         while let Some(page) = listing.next_page_with_logins().await.about(path)? {
-            // Longer names that begin with this one come after it.
+            // The listing is by prefix, and entries with exactly this name sort before longer names.
             let count = page.iter().take_while(|(entry, _)| entry.name[..] == *name).count();
             let is_last = count < page.len();
             has_died |= count > 0;

@@ -20,7 +20,7 @@ use rustix::io::Errno;
 
 use crate::{About, Error, Result};
 
-/// The error reason for copying the root into a directory.
+/// The error message for copying the root directory, which has no name, into another directory.
 pub(crate) const NO_NAME: &str = "has no name; give the full path of the destination";
 /// Longest path that is used directly. The kernel accepts up to 4,096 bytes, so this leaves space to append a
 /// name.
@@ -39,7 +39,8 @@ impl ShortPath<'_> {
         &self.path
     }
 
-    /// Returns the open directory. Copies of the path stay valid as long as it is open.
+    /// Returns the open directory that the shortened path goes through. Copies of the path stay valid as long
+    /// as that directory is open.
     pub(crate) fn into_directory(self) -> Option<OwnedFd> {
         self.directory
     }

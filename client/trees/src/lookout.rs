@@ -1,8 +1,8 @@
 //! Decides when `watch` and `follow` should compare a tree again.
 //!
 //! A comparison wakes all shards and lists each changed directory twice. The poller therefore first reads the
-//! stored time of the last change below the top, which costs only a few small requests. It also pauses in
-//! proportion to how long the last comparison took.
+//! stored time of the last change in the tree, which costs only a few small requests. The poller also pauses
+//! in proportion to how long the last comparison took.
 
 use std::time::{Duration, Instant};
 
@@ -13,10 +13,11 @@ use crate::path::find_behind_links;
 use crate::run::OperationRun;
 use crate::{About, ClusterPath, Result};
 
-/// Maximum time between comparisons, regardless of the stored change time, which lags while no janitor is
-/// running.
+/// Maximum time between comparisons of the tree. This applies even if the tree's stored change time has not
+/// advanced, because that time lags while no janitor is running.
 const UNCOMPARED_MAX: Duration = Duration::from_secs(60);
-/// Comparisons take at most a tenth of the time, as long as the pause stays below [`PAUSE_MAX`].
+/// Ratio of the pause to the duration of the last tree comparison. Comparisons thus take at most a tenth of
+/// the time, as long as the pause stays below [`PAUSE_MAX`].
 const PAUSE_PER_COMPARISON: u32 = 9;
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// Lower bound on the polling interval after a failure. `RETRY_MAX` is the upper bound.
@@ -28,7 +29,8 @@ pub(crate) struct TreeChangePoller {
     every: Duration,
     /// The pause before the next poll.
     pause: Duration,
-    /// When the tree was last compared. If `None`, the next poll ends the wait.
+    /// When the tree was last compared. If `None`, the next poll triggers a comparison whether or not the
+    /// tree has changed.
     compared: Option<Instant>,
     /// The inode that the path resolved to at the last poll.
     top: Option<InodeId>,
@@ -63,7 +65,7 @@ impl TreeChangePoller {
         run.check_not_stopped()
     }
 
-    /// Makes the next wait end immediately.
+    /// Makes the next wait for changes return immediately.
     pub(crate) fn hurry(&mut self) {
         self.compared = None;
         self.pause = Duration::ZERO;

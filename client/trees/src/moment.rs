@@ -29,7 +29,8 @@ impl Moment {
     /// snapshots.
     pub fn parse(text: &str) -> Result<Moment, String> {
         match Typed::parse(text) {
-            // Such text cannot be a snapshot name either.
+            // Text that is empty or contains a slash cannot be a snapshot name either, so report why it is
+            // not a time.
             Err(why) if text.is_empty() || text.contains('/') => Err(why),
             time => Ok(Moment { text: text.to_owned(), time }),
         }
@@ -102,7 +103,7 @@ impl Moment {
     }
 }
 
-/// Returns the instant of the snapshot with this name that covers all `paths`, if there is one.
+/// Returns the instant of the snapshot that has this name and covers all `paths`, if there is one.
 async fn instant_of(client: &Client, name: &str, paths: &[ClusterPath]) -> Result<Option<Time>> {
     let paths: Vec<&[u8]> = paths.iter().map(ClusterPath::as_bytes).collect();
     match client.snapshot_for_all(name, &paths).await {
@@ -137,8 +138,8 @@ pub async fn created_later(view: &View, path: &ClusterPath) -> Result<Option<Cre
     };
     let name = missing.name().unwrap_or_default();
     let then = view.time();
-    // Check dead versions first, because a version that has since died is older than the living one. Longer
-    // names with this prefix sort after the name itself.
+    // Check former (dead) versions first, because they are older than the current one. Longer names with this
+    // prefix sort after the name itself.
     for (dead, since) in [(true, then), (false, Time::ZERO)] {
         let options = ListOptions { dead, since, prefix: name.to_vec().into(), ..ListOptions::default() };
         if let Some(first) =

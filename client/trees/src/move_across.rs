@@ -1,4 +1,5 @@
-//! Moves entries by copying when the destination is in different areas, where the inode cannot be linked.
+//! Moves entries by copying them when the source and the destination are in different access areas (trees
+//! with grants), across which an inode cannot be linked.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -16,8 +17,8 @@ use crate::{
     placeholders,
 };
 
-/// Files smaller than this are moved without registering the mover's liveness key, which would cost more than
-/// the copy itself.
+/// Files smaller than this are moved without creating the key that shows that the moving process is alive,
+/// because that would cost more than the copy itself.
 const BRIEF_BYTES: u64 = 1 << 20;
 const MOVER_LIFETIME: Duration = Duration::from_secs(30);
 const UNFINISHED: &str = "a mount has not finished writing it, so nothing was moved; wait until it is closed, or remove it if that mount has crashed (under .eggs-uploads, it is an incomplete S3 upload)";
@@ -70,7 +71,8 @@ impl Trees {
             let _ = trees.remove_all(&copy).await;
         }
         placed?;
-        // Unlink only the inode that was copied, so that a version saved since then is kept.
+        // Unlink only the inode that was copied, so that a version saved since the copy was made is not
+        // deleted.
         above.unlink_expected(from.name().unwrap_or_default(), found.inode).await.about(from)?;
         trees.remove_leftovers(found.inode, &to.parent()).await;
         Ok(())
@@ -120,9 +122,9 @@ impl Trees {
         Ok(())
     }
 
-    /// Removes the copies that killed moves of `original` have left in a directory. The original must already
-    /// be gone, so that no move of it can still succeed. Errors are ignored, because the move itself is
-    /// complete.
+    /// Removes from `directory` the copies of `original` that were left by moves whose process was killed.
+    /// The original must already be gone, so that no move of it can still succeed. Errors are ignored,
+    /// because the move itself is complete.
     async fn remove_leftovers(&self, original: InodeId, directory: &ClusterPath) {
         let client = self.client();
         let Ok(found) = client.directory(directory).await else { return };
@@ -158,7 +160,8 @@ impl Trees {
                 CopyOptions { keeps_layouts: true, ..CopyOptions::new().recursive(true).preserve(true) };
             let failures = client.late_failure_count();
             self.copy(from, &copy, &options).await?;
-            // A client with write delegations on directories may only have queued parts of the copy.
+            // Flush queued changes, because a client with write delegations on directories may not have sent
+            // all parts of the copy yet.
             client.sync().await.about(to)?;
             if client.late_failure_count() != failures {
                 return Err(Error::refused(from, "a queued change was rejected while it was being copied"));
@@ -193,7 +196,7 @@ impl Trees {
                 .hold("")
                 .await
         };
-        // A full quota or an older cluster may refuse the key. The move also works without it.
+        // A full quota or an older cluster may refuse the liveness key. The move also works without that key.
         let guard = hold.await.ok();
         let mut copying = std::pin::pin!(copying);
         let mut copied = None;
@@ -211,7 +214,8 @@ impl Trees {
         }
     }
 
-    /// Removes the original, whose copy was started at `began` and has taken over `settings`.
+    /// Removes the original of a moved directory. Copying started at `began`, and `settings` have been
+    /// transferred to the copy.
     async fn remove_original(&self, from: &ClusterPath, began: Time, settings: &BTreeSet<Setting>) -> Result {
         const CHANGED: &str = "the copy and its settings are in place, but the original was changed in the meantime, so it was not removed";
         if !settings.contains(&Setting::Mount) && !settings.contains(&Setting::AccessKeyRoot) {
@@ -229,10 +233,11 @@ impl Trees {
         self.remove_all(&away).await
     }
 
-    /// Fails with the message `otherwise` if the tree changed during the period. An unset end means now.
+    /// Fails with the message `otherwise` if the tree changed in the period `during`. If the end of the
+    /// period is unset, it means now.
     async fn check_unchanged(&self, path: &ClusterPath, during: Range<Time>, otherwise: &str) -> Result {
-        // Placeholders do not appear in history. Look for them first, so that one that is published in
-        // between shows up in the diff.
+        // Placeholders (new files that a mount has not published yet) do not appear in history. Look for them
+        // before the diff, so that one that is published between the two checks shows up in the diff.
         if during.end.is_unset() && placeholders::find(self, path).await?.is_some() {
             return Err(Error::refused(path, otherwise));
         }

@@ -17,10 +17,11 @@ pub enum Event<'a> {
     Refused(&'a Error),
     /// [`Trees::list`](crate::Trees::list) or [`Trees::walk`](crate::Trees::walk) begins with this directory.
     Listing(&'a TreePath),
-    /// A page of [`Trees::list`](crate::Trees::list). It is not empty.
+    /// A non-empty page of entries from [`Trees::list`](crate::Trees::list).
     Listed(&'a [ListedEntry]),
-    /// An entry of [`Trees::walk`](crate::Trees::walk). `has_more` has one item for each directory from the
-    /// top down to the entry's own: whether more of its entries follow.
+    /// An entry visited by [`Trees::walk`](crate::Trees::walk). `has_more` has one flag for each directory
+    /// from the root of the walk down to the entry's parent, which says whether more entries of that
+    /// directory follow.
     Walked { path: &'a TreePath, entry: &'a Entry, has_more: &'a [bool] },
     /// An entry meets the conditions of [`Trees::find`](crate::Trees::find).
     Matched { path: &'a TreePath, metadata: &'a Metadata },
@@ -32,8 +33,8 @@ pub enum Event<'a> {
     Verified { path: &'a TreePath, verified: &'a Verified },
     /// Like `Verified`, but for a file in history, which had this path until `died_at`.
     VerifiedVersion { path: &'a TreePath, died_at: Time, verified: &'a Verified },
-    /// [`Trees::verify`](crate::Trees::verify) could not verify this path. [`Event::Refused`] follows, whose
-    /// subject may be above it.
+    /// [`Trees::verify`](crate::Trees::verify) could not verify this path. An [`Event::Refused`] follows,
+    /// which may name an ancestor directory instead of this path.
     NotVerified { path: &'a TreePath, error: &'a Error },
     /// [`Trees::cache`](crate::Trees::cache) has inspected or warmed a file.
     Cached { path: &'a TreePath, cached: Cached },
@@ -43,8 +44,8 @@ pub enum Event<'a> {
     Displaced { path: &'a TreePath, inode: InodeId },
     /// An entry is not undeleted, because it was moved and still exists under the path `now`.
     StaysElsewhere { path: &'a TreePath, inode: InodeId, now: &'a TreePath },
-    /// The collector would remove this deleted name. `size` is the file's size if the file is removed along
-    /// with the name.
+    /// The garbage collector would permanently remove this deleted name. `size` is the file's size if the
+    /// file is removed along with the name.
     Collectable { path: &'a TreePath, inode: InodeId, died_at: Time, size: u64 },
     /// An entry was skipped, such as a link that a bucket cannot store, or a new file that a mount is still
     /// writing. This is not a failure.
@@ -58,7 +59,7 @@ pub enum Event<'a> {
     /// The copy of a large file resumes after the `bytes` that an interrupted run has copied. In this and the
     /// following events, `path` is a path in the cluster.
     Resumed { path: &'a str, bytes: u64 },
-    /// The local part of a large file is being compared with its original, which takes a while.
+    /// The already downloaded part of a large file is being compared with its original, which takes a while.
     CheckingPartial { path: &'a str, bytes: u64 },
     /// An interrupted copy of a large file cannot be resumed, and starts from the beginning.
     StartedOver { path: &'a str, reason: Restart },

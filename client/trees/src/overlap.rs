@@ -1,4 +1,4 @@
-//! Detects mounts through which the local end of a copy overlaps its end in the cluster.
+//! Detects when a mount makes the local path of a copy operation overlap its path in the cluster.
 //!
 //! Such a copy would copy its own output endlessly, or remove its own source. The kernel's mount table says
 //! which directory of which cluster each mount shows, including bind mounts, so the copy can be refused
@@ -39,16 +39,18 @@ pub(crate) struct CopyEnds<'a> {
     /// Whether the copy removes destination entries that the source does not have.
     pub(crate) removes: bool,
     pub(crate) one_file_system: bool,
-    /// Returns whether the copy excludes the directory at this path, which is relative to the copy's ends.
+    /// Returns whether the copy excludes the directory at this path, which is relative to the root of the
+    /// copied tree.
     pub(crate) leaves_out: &'a (dyn Fn(&Path) -> bool + Sync),
 }
 
-/// A part of the local end that is in a mount of some cluster.
+/// A part of a copy operation's local tree that lies in a mount of some cluster.
 struct MountedSubtree {
     mounted: Mounted,
-    /// The part's path relative to the local end. Empty if the local end itself is in the mount.
+    /// The mounted subtree's path relative to the root of the local tree. Empty if that root is itself in the
+    /// mount.
     below: PathBuf,
-    /// The part's full path on this host.
+    /// The mounted subtree's full path on this host.
     path: PathBuf,
 }
 
@@ -58,8 +60,8 @@ impl<'a> CopyEnds<'a> {
         CopyEnds { local, cluster, direction, removes: false, one_file_system: false, leaves_out: &|_| false }
     }
 
-    /// Refuses the copy if a mount leads from one end into the other. `view` is the view from which a source
-    /// in the cluster is read.
+    /// Refuses the copy if a mount makes its source and destination overlap. `view` is the view from which a
+    /// source in the cluster is read.
     pub(crate) async fn check(&self, view: &View) -> Result {
         let client = view.client();
         for part in self.parts() {
@@ -81,8 +83,8 @@ impl<'a> CopyEnds<'a> {
         Ok(())
     }
 
-    /// Returns the mounted parts that the copy does not exclude. If `/proc` is unavailable, no mounts are
-    /// found.
+    /// Returns the parts of the local tree that lie in a cluster mount and that the copy does not exclude. If
+    /// `/proc` is unavailable, no mounts are found.
     fn parts(&self) -> Vec<MountedSubtree> {
         let top = local::real_path(self.local);
         let mut parts = Vec::new();
@@ -108,10 +110,10 @@ impl<'a> CopyEnds<'a> {
         parts
     }
 
-    /// Returns the harm that the copy would do if the part at `below` in its local end is the cluster
-    /// directory `shown`. The flag is true if the copy would remove its source.
+    /// Describes the harm that the copy would do if the path `below` in its local tree is a mount of the
+    /// cluster directory `shown`. The flag is true if the copy would remove its source.
     fn harm(&self, below: &Path, shown: &Path, cluster: &Path) -> Option<(&'static str, bool)> {
-        // The path of the inner directory, relative to the end that contains it.
+        // One of the two trees contains the other. Find the path of the inner tree relative to the outer one.
         let (inner, is_in_local) = match (cluster.strip_prefix(shown), shown.strip_prefix(cluster)) {
             (Ok(rest), _) => (below.join(rest), true),
             (_, Ok(rest)) => (rest.to_owned(), false),
@@ -124,14 +126,15 @@ impl<'a> CopyEnds<'a> {
         } else if self.removes {
             Some((SOURCE_INSIDE, true))
         } else {
-            // A directory may be copied into one of its ancestors, as within the cluster. But if the mount is
-            // inside the local end, its contents could be copied anywhere.
+            // A directory may be copied into one of its ancestors, as a copy within the cluster allows. But
+            // if the mount point is below the root of the local tree, the mount's contents could be copied
+            // anywhere.
             Some(("the copy could overwrite its own source", false)).filter(|_| below != Path::new(""))
         }
     }
 
-    /// Returns whether the copy would both read and modify the current tree there. Reading history is safe,
-    /// because writes do not change it.
+    /// Returns whether the copy would both read and modify the current tree through the mounted subtree
+    /// `part`. Reading history is safe, because writes do not change it.
     async fn is_reached(
         &self,
         view: &View,
@@ -155,7 +158,8 @@ impl MountedSubtree {
         self.below != Path::new("")
     }
 
-    /// Returns the part's path in the cluster, assuming that the mount belongs to the cluster of `client`.
+    /// Returns the mounted subtree's path in the cluster, assuming that the mount belongs to the cluster of
+    /// `client`.
     async fn in_cluster(&self, client: &Client) -> Result<PathBuf> {
         let (_, mounted) = split_source(self.mounted.source.as_bytes());
         let mounted = PathBuf::from(OsString::from_vec(unescape(mounted)));
@@ -197,7 +201,8 @@ async fn real_path(view: &View, path: &Path) -> Result<PathBuf> {
     Ok(path.to_owned())
 }
 
-/// Returns whether a mount belongs to the cluster of `client`. The two may use different addresses for it.
+/// Returns whether a mount belongs to the cluster of `client`. The mount and the client may use different
+/// addresses for that cluster.
 async fn is_of(client: &Client, mounted: &Mounted) -> Result<bool> {
     let host = this_host();
     let source = mount_text(mounted.source.as_bytes());
@@ -208,7 +213,8 @@ async fn is_of(client: &Client, mounted: &Mounted) -> Result<bool> {
     }
     let map = client.cluster_map().await.about("")?;
     let mut ours = resolved(map.stores.into_iter().map(|store| store.address).collect()).await;
-    // Ignore loopback addresses. If the cluster is on another host, they mean something else here.
+    // Ignore the cluster's loopback addresses. If the cluster is on another host, they refer to something
+    // else on this host.
     ours.retain(|address| !address.ip().is_loopback());
     ours.extend(resolved(client.options().shuckle.clone()).await);
     let theirs = split_source(mounted.source.as_bytes()).0.unwrap_or_default();

@@ -9,8 +9,8 @@ use tokio::time::timeout;
 
 use crate::{About, DirectoryPaths, Result, Trees};
 
-/// Time limit for counting a directory's usage, because the list is also needed while a shard is down. It
-/// leaves enough time to fall back to the stored totals.
+/// Time limit for counting a directory's usage, because a user's directories must also be listed while a
+/// shard is down. The limit leaves enough time to fall back to the stored totals.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// A directory that is granted to the user, or to a group of the user.
@@ -21,13 +21,13 @@ pub struct OwnDirectory {
     pub grant: Grant,
     /// Whether the directory was found at the grant's path, as in [`DirectoryPaths::of_grants`].
     pub is_found: Option<bool>,
-    /// The directory's usage. `None` if it is deleted or not marked yet, or if a shard did not reply within a
-    /// few seconds.
+    /// The directory's usage. `None` if the directory is deleted, if its tree is not yet marked as an access
+    /// area, or if a shard did not reply within a few seconds.
     pub usage: Option<Usage>,
     /// The limit of the tightest quota at or above the directory, in bytes. `None` if there is no quota or it
     /// is unknown.
     pub quota_bytes: Option<u64>,
-    /// The bytes remaining under that quota.
+    /// The bytes remaining under the tightest quota at or above the directory.
     pub quota_bytes_left: Option<u64>,
 }
 

@@ -14,7 +14,8 @@ use crate::run::OperationRun;
 use crate::{About, ClusterPath, Operation, Result, Trees};
 
 const SET_USER: u32 = 0o4000;
-/// The set-group-id bit together with group execute, without which it does not apply to programs.
+/// The set-group-id bit together with the group execute bit. Set-group-id applies to programs only if both
+/// are set.
 const SET_GROUP: u32 = 0o2010;
 
 options! {

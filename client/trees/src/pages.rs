@@ -39,11 +39,11 @@ pub(crate) trait PageVisitor: Send + Sync + 'static {
     /// mistaken for an empty one.
     const NEEDS_EVERY_DIRECTORY: bool;
 
-    /// Whether [`placeholders`] are omitted from the pages and reported as skipped. Unfinished S3 uploads are
-    /// then omitted too.
+    /// Whether [`placeholders`] (new files that a mount has not published yet) are omitted from the pages and
+    /// reported as skipped. Unfinished S3 uploads are then omitted too.
     const LEAVES_OUT_PLACEHOLDERS: bool = false;
 
-    /// Runs before the first page.
+    /// Called for each directory before its first page of entries is processed.
     fn enter(&self, _node: &mut PagedDirectory<Self::State>) -> impl Future<Output = Result> + Send {
         ready(Ok(()))
     }

@@ -135,7 +135,8 @@ pub fn marked(typed: &OsStr) -> Option<&[u8]> {
     typed.as_bytes().strip_prefix(IN_CLUSTER.as_bytes()).filter(|path| path.starts_with(b"/"))
 }
 
-/// Refuses `eggs:/path` where a local path is expected, unless this host has a directory `eggs:` there.
+/// Refuses `eggs:/path` where a local path is expected, unless the working directory contains a directory
+/// named `eggs:`.
 pub fn check_local(typed: &Path) -> Result {
     if marked(typed.as_os_str()).is_some() && !Path::new(IN_CLUSTER).is_dir() {
         return Err(

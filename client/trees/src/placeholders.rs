@@ -21,7 +21,8 @@ pub(crate) fn report_left_out(run: &OperationRun, path: impl Display) -> Result 
     run.report(Event::Skipped(&Error::refused(path, "skipped: a mount has not finished writing it")))
 }
 
-/// Returns a placeholder at or below `path`.
+/// Finds a placeholder (a new file that a mount has not published yet) at or below `path`, and returns its
+/// path.
 pub(crate) async fn find(trees: &Trees, path: &ClusterPath) -> Result<Option<TreePath>> {
     let client = trees.client();
     let top = client.stat(path).await.about(path)?;

@@ -184,13 +184,13 @@ impl PolicyChange {
         self
     }
 
-    /// Makes a policy that keeps less than before take effect immediately, instead of a day later.
+    /// Makes a policy that retains less history than before take effect immediately, instead of a day later.
     pub fn at_once(self, at_once: bool) -> PolicyChange {
         PolicyChange { at_once, ..self }
     }
 
-    /// Returns whether every history setting in this change keeps everything. Such a change needs no grace
-    /// period, because it cannot remove anything by mistake.
+    /// Returns whether every retention setting in this change retains all history. Such a change needs no
+    /// grace period, because it cannot remove anything by mistake.
     fn ends_nothing(&self) -> bool {
         let keeps_all = |word: Word| match word {
             Word::Keep | Word::Versions => word.of(&self.kept).is_none_or(|value| value == word.unsaid()),
@@ -208,8 +208,8 @@ pub struct PoliciesChanged {
     pub policies: DirectoryPolicies,
     /// The cluster's [`shortages`], usually none. Set only if the change affects how new files are stored.
     pub shortages: Option<Vec<Shortage>>,
-    /// An estimate of what becomes collectable when the change takes effect. Set only if the change affects
-    /// how long history is kept.
+    /// An estimate of the history that the garbage collector may remove once the change takes effect. Set
+    /// only if the change affects how long history is kept.
     pub collectable: Option<Collectable>,
     /// Whether the change asks for spans to move to a bucket although the cluster has none.
     pub lacks_bucket: bool,
@@ -265,7 +265,8 @@ impl Trees {
         let inherited = if parent == *path {
             Policies::default()
         } else {
-            // A user may have rights only below the parent.
+            // The user may not be allowed to read the parent's policies, so fall back to the directory's
+            // current effective policies.
             self.client.policies(&parent).await.map_or_else(|_| before.clone(), |found| found.effective)
         };
         let map = self.client.cluster_map().await.about("")?;
@@ -330,7 +331,7 @@ impl Trees {
                 let map = client.cluster_map().await.about("")?;
                 changed.shortages = Some(shortages(&changed.policies.effective, &map.block_services));
             }
-            // The janitor rereads the policies when it gets a collection job.
+            // Request a garbage collection job, because that makes the janitor reread the policies.
             if is_about_past || changes_locking || changes_lifetimes {
                 changed.collectable = collect_and_estimate(&OperationRun::new(self), path, *at_once).await?;
             }
@@ -350,11 +351,11 @@ impl Trees {
         Ok(true)
     }
 
-    /// Sets or unsets `locked`. Returns whether the change affects it.
+    /// Sets or unsets the `locked` policy. Returns whether the change affects that policy.
     async fn change_locking(&self, path: &ClusterPath, change: &PolicyChange) -> Result<bool> {
         let client = &self.client;
-        // Unset only if it is set, so that unsetting `all` also works for an area's admin, and on a cluster
-        // that does not support this policy yet.
+        // Unset `locked` only if it is set, so that unsetting `all` also works for the admin of an access
+        // area, and on a cluster that does not support this policy yet.
         let unsets =
             change.unset_locked && retention::locked(&client.policies(path).await.about(path)?.own).is_some();
         if change.locked.is_none() && !unsets {

@@ -21,7 +21,7 @@ use eggs_proto::tiers::NEVER;
 use crate::sizes;
 use crate::times::{duration_text, parse_duration};
 
-/// All kinds, with their names.
+/// The policy kinds, each with the name that users type.
 pub(crate) const KINDS: [(&str, PolicyKind); 4] = [
     ("snapshot", PolicyKind::PolicySnapshot),
     ("span", PolicyKind::PolicySpan),
@@ -267,7 +267,7 @@ fn block(text: &str) -> Result<BlockPolicy, String> {
     let rule = |(n, rule): (usize, &str)| {
         let (max_size, class) = match rule.split_once(':') {
             Some((size, class)) => (size_of(size)?, class),
-            // The last rule is for all longer blocks.
+            // The last rule needs no size, because it applies to all blocks too large for the earlier rules.
             None if n + 1 == count => (BLOCK_BYTES_MAX, rule),
             None => return Err(format!("block: '{rule}': SIZE:CLASS is expected, as in 1M:FLASH")),
         };
@@ -325,7 +325,8 @@ pub(crate) fn text(policies: &Policies, kind: PolicyKind) -> String {
             policy.rules.iter().map(rule).collect::<Vec<_>>().join(",")
         }),
         PolicyKind::PolicyBlock => policies.block.as_ref().map(|policy| {
-            // Only one rule can be typed without its size.
+            // The size may be omitted for only one rule, so omit it only if exactly one rule covers the
+            // maximum block size.
             let has_one_for_all =
                 policy.rules.iter().filter(|rule| rule.max_size >= BLOCK_BYTES_MAX).count() == 1;
             let rule = |rule: &BlockRule| match rule.max_size {

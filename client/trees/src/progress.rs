@@ -29,7 +29,8 @@ struct TreeProgressCounters {
 }
 
 thread_local! {
-    /// The time at which the work that this thread is polling may continue. `None` means immediately.
+    /// The time until which rate limiting pauses the future that this thread is polling. `None` means no
+    /// pause.
     static CONTINUES_AT: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 

@@ -20,7 +20,7 @@ use crate::{About, ClusterPath, Error, ErrorKind, Event, Hint, Operation, Result
 
 /// Maximum number of names in one request.
 const NAMES_AT_ONCE: usize = 256;
-/// Number of purged files to collect before asking the shards which of them are still stored.
+/// Number of purged files to accumulate before asking the shards which of them are still stored.
 const UNCHECKED_FILES_MAX: usize = 4096;
 
 options! {
@@ -31,7 +31,8 @@ options! {
         older_than: Option<Duration>,
         /// Purges only what was deleted before this instant.
         before: Option<Time>,
-        /// Required if the path is a directory, and other entries with its name were deleted.
+        /// Selects whether to purge the deleted entries that had this name, or those below the directory.
+        /// Required if the path is a directory and other entries with its name were deleted.
         only: Option<PurgeOnly>,
         /// Counts what would be purged, and changes nothing.
         dry_run: bool,
@@ -60,12 +61,12 @@ pub struct Purged {
     /// `shared_bytes`.
     pub bytes: u64,
     pub directories: u64,
-    /// Old names whose inode still has another name, or is purged under another one.
+    /// Number of purged former names whose inode still has another name, or is purged under another one.
     pub names: u64,
-    /// Entries that stay, for example because a snapshot keeps them.
+    /// Number of entries that could not be purged, for example because a snapshot retains them.
     pub refused: u64,
-    /// Purged files that stay stored while other files share their contents. `shared_bytes` is their size. A
-    /// dry run does not count them.
+    /// Number of purged files whose data stays stored while other files share it. `shared_bytes` is their
+    /// size. A dry run does not count them.
     pub shared_files: u64,
     pub shared_bytes: u64,
     /// Number of spared entries per reason, in the order of [`Need::ALL`].
@@ -173,9 +174,10 @@ struct PurgeTree {
     /// still stored when their shards were asked.
     unchecked: Mutex<Vec<InodeId>>,
     shared: Mutex<Vec<InodeId>>,
-    /// Number of links of each anchor that the walk has not seen yet.
+    /// For each hard-linked file, the number of links that the walk has not visited yet. Keyed by the file's
+    /// hidden directory (anchor).
     links_left: Mutex<HashMap<Option<InodeId>, u64>>,
-    /// The hard-linked files that the walk has seen, keyed by anchor.
+    /// The hard-linked files that the walk has visited, keyed by each file's hidden directory (anchor).
     linked: Mutex<HashMap<InodeId, HardLinkedFile>>,
     /// Deleted directories that must be kept because they contain an open file at some depth. Each is tracked
     /// until the walk leaves it.
@@ -189,7 +191,7 @@ struct PurgeTree {
 /// A directory whose deleted entries are purged.
 struct PurgeDirectory {
     inode: InodeId,
-    /// Set for a deleted directory that is itself being purged.
+    /// The directory's own deleted entry. Set only for a deleted directory that is itself being purged.
     death: Option<Death>,
     lives: bool,
     path: TreePath,
@@ -201,9 +203,10 @@ struct PurgeDirectory {
 struct PurgeScope {
     /// Whether the requested path is an existing directory.
     is_tree: bool,
-    /// For an anchor, the number of the file's names that the purge covers.
+    /// When the hidden directory (anchor) of a hard-linked file is purged, the number of that file's names
+    /// that the purge covers.
     links: u32,
-    /// The living or deleted directory at the requested path, as in `Client::purge_within`.
+    /// The existing or deleted directory at the requested path, as in `Client::purge_within`.
     top: Option<InodeId>,
 }
 
@@ -214,8 +217,8 @@ impl PurgeScope {
         PurgeScope { is_tree: true, links: 0, top: Some(top) }
     }
 
-    /// Returns the scope for the entries that had the final name of `path`. A tree that `publish` has
-    /// replaced is covered only if `path` names it directly.
+    /// Returns the scope for purging the deleted entries that had the last component of `path` as their name.
+    /// A tree that `publish` has replaced is covered only if `path` names it directly.
     fn name(path: &ClusterPath) -> PurgeScope {
         PurgeScope { top: (!is_replaced_name(path.as_bytes())).then_some(InodeId::NULL), ..PurgeScope::NAME }
     }
@@ -228,7 +231,8 @@ impl PurgeScope {
 }
 
 impl PurgeDirectory {
-    /// Creates a node for a directory that is not itself purged, and whose living entries are not visited.
+    /// Creates a walk node for a directory that is not itself purged, and in which only deleted entries are
+    /// visited.
     fn new(inode: InodeId, path: TreePath, scope: PurgeScope) -> PurgeDirectory {
         PurgeDirectory { inode, death: None, lives: false, path, scope }
     }
@@ -237,9 +241,11 @@ impl PurgeDirectory {
 /// A file that has or had hard links.
 #[derive(Default)]
 struct HardLinkedFile {
-    /// The node for the file's anchor, if the walk has seen a living name.
+    /// The walk node for the hidden directory (anchor) that holds the file's versions. Set if the walk has
+    /// found a current name of the file.
     versions: Option<PurgeDirectory>,
-    /// Number of living names seen, plus the deleted names that a dry run would have purged.
+    /// Number of the file's current names that the walk has found, plus its deleted names that a dry run
+    /// would have purged.
     links: u32,
 }
 
@@ -252,9 +258,11 @@ impl Visitor for PurgeTree {
         }
         let dead = ListOptions { dead: true, ..ListOptions::default() };
         let mut listing = self.run.client().list_inode(node.inode, dead).with_markers();
-        // An anchor is removed together with its last entry, so it may vanish during the listing.
+        // The hidden directory (anchor) of a hard-linked file is removed together with its last entry, so it
+        // may vanish during the listing.
         while let Some(page) = unless_missing(listing.next_page().await).about(&node.path)?.flatten() {
-            // Skip links in an anchor, because they are about to be given a name.
+            // Skip hard links in a hard-linked file's hidden directory (anchor), because they are about to be
+            // given a name.
             let entries = page.iter().filter(|entry| !(node.inode.is_anchor() && entry.target.is_link()));
             let deaths = entries.filter_map(|entry| Death::of(node.inode, entry)).collect();
             self.purge(node, deaths, entered).await?;
@@ -270,7 +278,8 @@ impl Visitor for PurgeTree {
             self.staying.lock().insert(death.directory);
             return Ok(());
         }
-        // `spares_tree` has already compared the directory's former location with the path.
+        // Omit the check against the requested path, because `spares_tree` has already compared the
+        // directory's former location with that path.
         let scope = PurgeScope { top: None, ..node.scope };
         for outcome in self.remove(death.directory, std::slice::from_ref(death), scope).await {
             self.note(node, death, || node.path.clone(), outcome).await?;
@@ -299,7 +308,8 @@ impl PurgeTree {
         walk::visit(self.clone(), anchors, &self.run).await.and(names)
     }
 
-    /// Counts one name of a hard-linked file. For a living name, `versions` is the node of the file's anchor.
+    /// Counts one name of a hard-linked file. For a current name, `versions` is the walk node of the file's
+    /// hidden directory (anchor).
     fn meet_link(&self, anchor: InodeId, versions: Option<PurgeDirectory>) {
         let mut all = self.linked.lock();
         let linked = all.entry(anchor).or_default();
@@ -330,8 +340,8 @@ impl PurgeTree {
         death: &Death,
         entered: &mut Entered<PurgeDirectory>,
     ) -> Result<bool> {
-        // Only trees replaced by `publish` need a request, because other directories take their history with
-        // them.
+        // Only trees replaced by `publish` need to be checked with the cluster, because the history of any
+        // other directory moves along with that directory.
         if !is_replaced_name(&death.name) {
             return Ok(false);
         }
@@ -427,7 +437,8 @@ impl PurgeTree {
                     }
                     return Ok(());
                 }
-                // Open files are not an error, because scripts purge trees that running programs are using.
+                // An open file that cannot be purged is not an error, because scripts purge trees that
+                // running programs are using.
                 if node.scope.is_tree && spared.need == Need::InUse.name() {
                     self.staying.lock().insert(node.inode);
                     return Ok(());
@@ -545,15 +556,15 @@ impl PurgeTree {
         Ok(())
     }
 
-    /// Returns the number of bytes that purging each entry frees.
+    /// Returns, for each entry, the number of bytes that purging it frees.
     async fn sizes(&self, deaths: &[Death]) -> eggs_client::Result<HashMap<InodeId, u64>> {
         let files =
             deaths.iter().filter(|death| death.owned && death.target.is_file()).map(|death| death.target);
         let (upkeep, (links, files)) =
             (Upkeep::new(self.run.client()), files.partition::<Vec<_>, _>(|file| file.is_link()));
         let mut sizes = HashMap::from_iter(upkeep.own_sizes(files, |_| true).await?);
-        // In a view at an instant, a file's link count includes deleted links. Its bytes are attributed to
-        // the last of them.
+        // A historical link count includes deleted hard links. Count the file's bytes only when its last link
+        // is visited.
         let view = self.run.client().at(self.run.client().now());
         for link in links {
             let Some(file) = unless_missing(view.stat_inode(link).await)? else { continue };
@@ -567,7 +578,7 @@ impl PurgeTree {
         Ok(sizes)
     }
 
-    /// Returns the anchors of the hard links among these entries.
+    /// Returns, for each hard link among these entries, the hidden directory (anchor) of its file.
     async fn anchors(&self, deaths: &[Death]) -> eggs_client::Result<HashMap<InodeId, InodeId>> {
         let mut anchors = HashMap::new();
         for death in deaths.iter().filter(|death| death.owned && death.target.is_link()) {
@@ -577,9 +588,9 @@ impl PurgeTree {
         Ok(anchors)
     }
 
-    /// Handles the purge of one link of this anchor. Returns the anchor for visiting if that was its last
-    /// link, because the shard leaves the versions to the collector if there are many or a reader keeps them
-    /// alive.
+    /// Runs after one hard link of a file has been purged. If that was the last link, returns the file's
+    /// hidden directory (`anchor`) so that its versions are purged too. This is needed because the shard
+    /// leaves the versions to the garbage collector if there are many or a reader keeps them alive.
     async fn after_link(&self, anchor: PurgeDirectory) -> Result<Option<PurgeDirectory>> {
         if self.dry_run {
             self.meet_link(anchor.inode, None);

@@ -251,8 +251,8 @@ async fn put_stream(
     Ok(())
 }
 
-/// Adds up the sizes of local trees in the background, if the progress is being read. The scan stops when the
-/// result is dropped.
+/// Adds up the sizes of local trees in the background, if a caller is reading the progress counters. The scan
+/// stops when the returned value is dropped.
 fn scan_sizes(progress: &Progress, trees: Vec<PathBuf>) -> Arc<Progress> {
     let scan = Arc::new(progress.clone());
     if trees.is_empty() || !progress.is_read() {

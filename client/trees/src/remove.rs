@@ -91,7 +91,8 @@ pub(crate) async fn remove_tree(
         Err(error) if error.is_not_found() && force => return Ok(()),
         found => found.about(&path)?,
     };
-    // This is only a hint for `undelete`, so a refusal, such as for a full disk, can be ignored.
+    // The record that a recursive removal has begun is only a hint for `undelete`, so a refusal, such as for
+    // a full disk, can be ignored.
     unless_refused(run.client().begin_removal(&found).await).about(&path)?;
     let node = RemovalDirectory { inode: found.inode, parent, path, named: true, gone: false };
     let visitor = Arc::new(RemoveTree { run: run.clone(), force, done: Mutex::new(*removed) });

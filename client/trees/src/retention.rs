@@ -22,19 +22,19 @@ use crate::error::unless_refused;
 use crate::policy_text::{lifetime_text, value_text};
 use crate::{About, ClusterPath, Result, Trees};
 
-/// How long the cluster keeps a deleted entry, given the current policies and snapshots.
+/// How long the cluster retains a deleted entry, given the current policies and snapshots.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum KeptUntil {
     /// The collector may remove the entry at any time.
     Expired,
     Time(Time),
     Forever,
-    /// Only snapshots keep the entry. Contains the name of the snapshot that is locked longest or, if none is
-    /// locked, lasts longest.
+    /// Only snapshots retain the deleted entry. Contains the name of the snapshot that is locked longest or,
+    /// if none is locked, lasts longest.
     SnapshotEnds(String),
 }
 
-/// An earlier policy that is still in effect, because the current one keeps less.
+/// An earlier retention policy that is still in effect, because the current one retains less history.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct FormerPolicy {
@@ -46,8 +46,9 @@ pub struct FormerPolicy {
 }
 
 impl Trees {
-    /// Returns how long the cluster keeps the entry that was at `path` at the instant `at`. Returns `None` if
-    /// the entry is still at that path, or if nothing is collected because some host is not upgraded.
+    /// Returns how long the cluster retains the entry that was at `path` at the instant `at`. Returns `None`
+    /// if the entry is still at that path, or if garbage collection is disabled because some host is not
+    /// upgraded.
     pub fn kept_until<'a>(
         &'a self,
         path: &'a ClusterPath,
@@ -94,8 +95,8 @@ async fn kept_until(client: &Client, path: &ClusterPath, at: Time) -> Result<Opt
     }))
 }
 
-/// The inputs that decide which dead entries are removed at one instant: snapshots, policies, and the former
-/// locations of directories.
+/// The inputs that decide which deleted entries are garbage-collected at one instant: snapshots, policies,
+/// and the former locations of directories.
 struct RetentionEvaluator {
     client: Client,
     upkeep: Upkeep,
@@ -105,8 +106,8 @@ struct RetentionEvaluator {
 }
 
 impl RetentionEvaluator {
-    /// Reads the inputs for the current instant. Returns `None` until all hosts are upgraded, because until
-    /// then nothing is removed and there are no snapshots.
+    /// Reads the current snapshots and retention settings. Returns `None` until all hosts are upgraded,
+    /// because until then nothing is garbage-collected and there are no snapshots.
     async fn read(client: &Client) -> Result<Option<RetentionEvaluator>, ClientError> {
         let map = client.cluster_map().await?;
         if map.level < LEVEL_PAST {
@@ -132,8 +133,8 @@ impl RetentionEvaluator {
         self.keepers.rule(&self.upkeep, directory, self.grace_ns).await
     }
 
-    /// Decides whether a dead entry is kept. `newer` is the number of old versions of the name that died
-    /// later.
+    /// Decides whether a deleted entry is retained. `newer` is the number of old versions of the name that
+    /// were deleted or replaced later.
     async fn judge(&self, death: &Death, newer: u32) -> Result<Verdict, ClientError> {
         let Death { directory, name, died_at, target, .. } = death;
         let Some(mut entry) = self.upkeep.dead_entry(*directory, name, *died_at, *target).await? else {
@@ -145,12 +146,13 @@ impl RetentionEvaluator {
         }
     }
 
-    /// Decides whether anything else keeps an entry that its directory's rule no longer keeps. Also fills in
-    /// the entry's attributes if the file is on another shard.
+    /// Decides whether an entry that its directory's retention rule has released must still be retained for
+    /// another reason. Also fills in the entry's attributes if the file is on another shard.
     async fn released(&self, directory: InodeId, entry: &mut pb::Entry) -> Result<Verdict, ClientError> {
         let older = self.keepers.older_names(&self.upkeep, entry).await?;
         let mut version = self.keepers.version(&self.upkeep, directory, entry, older).await?;
-        // Older names that are not kept are removed before this entry, so they do not count.
+        // The file's older names that are no longer retained are removed before this entry, so they do not
+        // prevent its removal.
         version.older.retain(DeadName::is_kept);
         let reason = version.spared_from(Destroyer::Collection, self.now, Internal(&self.client).lock_date());
         entry.attributes = version.file.or(entry.attributes.take());
@@ -168,14 +170,16 @@ impl RetentionEvaluator {
     }
 }
 
-/// Asks the janitor to check all dead entries in and below a directory. A refusal because it has too many
-/// jobs is not an error, since its regular scan will get there later.
+/// Asks the janitor to check all deleted entries in and below a directory for garbage collection. A refusal
+/// because the janitor has too many jobs is not an error, since its regular scan will reach the directory
+/// later.
 pub(crate) async fn collect_soon(client: &Client, directory: InodeId, path: impl fmt::Display) -> Result {
     let job = Upkeep::new(client).put_collection(directory, &path.to_string()).await;
     unless_refused(job).about(path).map(drop)
 }
 
-/// Returns the earlier values of a setting that are still in effect, because the current value keeps less.
+/// Returns the earlier values of a retention setting that are still in effect, because the current value
+/// retains less history.
 fn still_hold(said: &[Said], now: Time) -> Vec<&Said> {
     // Policies from the directory's former locations apply only to entries that were deleted there.
     let here = said.iter().filter(|said| said.left == Time::MAX);
@@ -185,7 +189,8 @@ fn still_hold(said: &[Said], now: Time) -> Vec<&Said> {
     before
 }
 
-/// Returns the value that keeps the most, among a setting's earlier values that are still in effect.
+/// Returns the value that retains the most history, among a retention setting's earlier values that are still
+/// in effect.
 fn longest(said: &[Said], now: Time) -> Option<&Said> {
     still_hold(said, now).into_iter().max_by_key(|said| (said.value, said.ends))
 }

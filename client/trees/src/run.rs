@@ -67,7 +67,8 @@ impl OperationRun {
         }
     }
 
-    /// Reports an error about one path, so that the caller can continue. A final error is returned instead.
+    /// Reports an error about one path, so that the caller can continue. An error that aborts the whole
+    /// operation (a final error) is returned instead.
     pub(crate) fn tolerate(&self, error: Error) -> Result {
         if error.client_error().is_some_and(ClientError::is_over_quota)
             && let Some(deferred) = &mut *self.0.deferred.lock()
@@ -101,7 +102,8 @@ impl OperationRun {
         result.and(Err(first))
     }
 
-    /// Tolerates the result's error, if any. Returns true if there was one.
+    /// Reports the result's error, if any, so that the caller can continue. Returns true if there was one. An
+    /// error that aborts the whole operation is returned instead.
     pub(crate) fn is_refused(&self, result: Result) -> Result<bool> {
         result.map_or_else(|error| self.tolerate(error).map(|()| true), |()| Ok(false))
     }
@@ -117,9 +119,9 @@ impl OperationRun {
         page.or_else(|error| self.listing_failed(listing, error, broken).map(|()| None))
     }
 
-    /// Returns a listing's error, unless it came after the last page, which means that history lacks names
-    /// whose old versions were collected. Such an error is reported and sets `broken`. The rest of the
-    /// directory, and everything below it, can still be read.
+    /// Returns a listing's error, unless it came after the last page. An error after the last page means that
+    /// history lacks names whose old versions were garbage-collected, so it is only reported and sets
+    /// `broken`. The rest of the directory, and everything below it, can still be read.
     pub(crate) fn listing_failed(&self, listing: &Listing, error: Error, broken: &mut bool) -> Result {
         if !listing.has_ended() {
             return Err(error);
@@ -143,7 +145,8 @@ impl OperationRun {
         Ok(refused)
     }
 
-    /// Returns the result of the operation, which counts as failed if any error was tolerated.
+    /// Returns the result of the operation, which counts as failed if any path failed, even though the
+    /// operation continued.
     pub(crate) fn finish<S>(&self, result: Result, summary: S) -> Result<S, Failed<S>> {
         match (result, self.0.refused.lock().take()) {
             (Ok(()), None) => Ok(summary),

@@ -90,11 +90,12 @@ impl Trees {
         let client = &self.client;
         let directory = client.at(options.at).directory(path).await.about(path)?;
         if !options.at.is_unset() {
-            // A snapshot cannot restore purged entries, so read the first page, which is refused if the
-            // directory lacks names. Individual names cannot lack their versions, because the collector
-            // removes nothing that died as recently as the oldest instant allowed for a new snapshot.
-            // Subdirectories are not checked, because there may be millions and creating a snapshot must be
-            // immediate. Operations that read them at this instant report the incomplete ones.
+            // A snapshot cannot restore purged entries, so read the directory's first page, which is refused
+            // if entries are missing from its history. Versions of individual names cannot be missing,
+            // because the garbage collector removes nothing that was deleted as recently as the oldest
+            // instant allowed for a new snapshot. Subdirectories are not checked, because there may be
+            // millions and creating a snapshot must be immediate. Operations that read the subdirectories at
+            // this instant report the incomplete ones.
             directory
                 .list(ListOptions { page: 1, ..ListOptions::default() })
                 .next_page()
@@ -145,7 +146,8 @@ impl Trees {
                 all.retain(|listed| found.contains(&(listed.snapshot.directory, &listed.snapshot.name)));
             }
             let mut paths = DirectoryPaths::new(&self.client);
-            // Snapshots created by the janitor have no path, because it knows only the inode.
+            // Snapshots created by the janitor have no path, because the janitor knows only the directory's
+            // inode.
             for listed in all.iter_mut().filter(|listed| listed.snapshot.path.is_empty()) {
                 listed.snapshot.path = escape(&paths.directory(listed.listed_at).await.about("")?);
             }
@@ -156,8 +158,8 @@ impl Trees {
         })
     }
 
-    /// Removes a snapshot. Data that only this snapshot kept is soon removed permanently, so this fails if
-    /// the path is ambiguous between several directories.
+    /// Removes a snapshot. Data that only this snapshot retained is soon removed permanently, so this fails
+    /// if the path could refer to several directories.
     pub fn remove_snapshot<'a>(&'a self, name: &'a str, of: &'a SnapshotOf) -> BoxFuture<'a, Result> {
         Box::pin(async move {
             let directory = self.directory_of_snapshot(name, of).await?;
@@ -223,8 +225,8 @@ impl SnapshotCandidates {
         let there = directory.as_ref().ok().copied();
         all.retain(|(_, snapshot)| name.is_none_or(|name| snapshot.name == name));
         let (mut snapshots, others) = by_path(all, there, &escape(path.as_bytes()));
-        // For a removal, prefer the snapshots that are listed with this path, if any. Deleted directories
-        // whose snapshots have no path are listed by their inodes.
+        // When removing a snapshot, search deleted directories only if no snapshot is listed with this path.
+        // Deleted directories whose snapshots have no path are listed by their inodes.
         if snapshots.is_empty() || name.is_none() {
             snapshots.extend(of_deleted(client, path, others).await?);
         }

@@ -19,7 +19,8 @@ impl Disks {
         self.0.get(&service)
     }
 
-    /// Returns `crowded` or `exposed` if the span is under-spread.
+    /// Returns the label `crowded` or `exposed` if the span's blocks are spread over too few disks or failure
+    /// domains.
     pub fn word(&self, blocks: &Blocks) -> Option<&'static str> {
         let span = Span { blocks: Some(blocks.clone()), ..Span::default() };
         spread::shape(&span, |disk| self.get(disk).map(|disk| &disk.failure_domain))?.0.word()

@@ -126,8 +126,8 @@ pub(crate) struct Remote<'a> {
 }
 
 /// Fails if both clients have the same cluster id. If the user forgot the source's address, a directory would
-/// otherwise be overwritten with its own history. Also, a copy of a cluster's data has the same id but
-/// different inodes.
+/// otherwise be overwritten with its own history. Also, a cluster that holds a copy of another cluster's data
+/// has the same id but different inodes.
 pub(crate) fn check_other_cluster(source: &Client, destination: &Client) -> Result {
     if source.cluster_id() == destination.cluster_id() {
         Err(Error::invalid("the source's login is for the same cluster as the destination"))
@@ -218,14 +218,15 @@ async fn copy_and_remove(syncer: &Arc<SyncTree>, root: SyncDirectory) -> Result 
     if options.dry_run {
         return delete::plan(syncer, &removals);
     }
-    // A rollback may have moved a conflicting directory back to its old place.
+    // A rollback may have resolved a name conflict by moving the conflicting directory back to its old path,
+    // so entries may need copying even if there is nothing to remove.
     let has_made_way = syncer.is_rollback && syncer.in_the_way.load(Relaxed);
     let lacks_room = syncer.is_planning_removals.swap(false, Relaxed);
     if removals.is_empty() && !has_made_way && !lacks_room {
         return Ok(());
     }
-    // Check again: if a grant was revoked during the walk, the source may have listed only the entries that
-    // lead to another grant.
+    // Check again that the whole source is readable. If a grant was revoked during the walk, the source may
+    // have listed only the entries that lead to another grant.
     root.from.check_whole(syncer.copier.source_client()).await?;
     delete::remove(syncer, removals).await?;
     syncer.has_removed.store(true, Relaxed);
@@ -240,7 +241,7 @@ async fn copy_and_remove(syncer: &Arc<SyncTree>, root: SyncDirectory) -> Result 
 }
 
 /// Copies the differences. A rollback or a follower must not fail if its final result fits the quota, so if
-/// the copies do not fit yet, this only determines what to remove.
+/// the copies do not fit before the removals, this only determines what to remove.
 async fn copy_or_plan_removals(syncer: &Arc<SyncTree>, root: &SyncDirectory) -> Result {
     let transfer = &syncer.copier.transfer;
     let mirrors = syncer.options.delete && (syncer.is_rollback || transfer.remote.is_some());
@@ -259,8 +260,8 @@ async fn copy_or_plan_removals(syncer: &Arc<SyncTree>, root: &SyncDirectory) -> 
     visit_again(syncer, root.clone()).await
 }
 
-/// Returns whether the whole source fits the quotas of a follower's copy. History has no totals, so this is
-/// always true for a rollback, which has to try.
+/// Returns whether the whole source fits the quotas of a follower's destination. Always true for a rollback,
+/// which must simply attempt the copy because usage totals are not available for history.
 async fn may_fit(syncer: &SyncTree, root: &SyncDirectory) -> eggs_client::Result<bool> {
     let transfer = &syncer.copier.transfer;
     let (Some(source), ReadEnd::Cluster(top, _), WriteEnd::Cluster(copy, _)) =
@@ -277,8 +278,8 @@ async fn may_fit(syncer: &SyncTree, root: &SyncDirectory) -> eggs_client::Result
     Ok(fits(room.bytes, wanted.bytes, used.bytes) && fits(room.entries, wanted.entries(), used.entries()))
 }
 
-/// Returns whether a follower's source is empty because its files have expired, in which case it is not a
-/// sign of an accident.
+/// Returns whether a follower's source is empty because its files have expired, in which case the empty
+/// source does not indicate an accident.
 async fn has_expired(syncer: &SyncTree, root: &SyncDirectory) -> Result<bool> {
     let (Some(earlier), ReadEnd::Cluster(top, path)) = (&syncer.earlier, &root.from) else {
         return Ok(false);
@@ -286,12 +287,13 @@ async fn has_expired(syncer: &SyncTree, root: &SyncDirectory) -> Result<bool> {
     Internal(syncer.copier.source_client()).has_expired(*top, earlier.source_time()).await.about(path)
 }
 
-/// Visits the tree, and repeats the visit while hard links are pending.
+/// Walks the tree to copy the differences, and repeats the walk while the creation of some hard links is
+/// still deferred.
 async fn copy(syncer: &Arc<SyncTree>, root: &SyncDirectory) -> Result {
     let transfer = &syncer.copier.transfer;
     walk::visit(syncer.clone(), vec![root.clone()], &transfer.run).await?;
     while syncer.earlier.as_ref().is_some_and(|earlier| earlier.next_pass(transfer)) {
-        // Each visit collects all removals again.
+        // Clear the list of removals, because each walk of the tree builds it again.
         syncer.removals.lock().clear();
         visit_again(syncer, SyncDirectory { is_same: false, ..root.clone() }).await?;
     }
@@ -302,7 +304,7 @@ async fn visit_again(syncer: &Arc<SyncTree>, root: SyncDirectory) -> Result {
     let transfer = &syncer.copier.transfer;
     let copied = transfer.summary().files;
     syncer.summary.lock().same_files = 0;
-    // Reset these counts, because the visit counts them again.
+    // Reset the counts of attributes that were not preserved, because the repeated walk counts them again.
     match root.from {
         ReadEnd::Local(_) => transfer.summary().not_kept = NotKept::default(),
         ReadEnd::Cluster(..) => {
@@ -312,7 +314,7 @@ async fn visit_again(syncer: &Arc<SyncTree>, root: SyncDirectory) -> Result {
         }
     }
     walk::visit(syncer.clone(), vec![root], &transfer.run).await?;
-    // Subtract the files copied by the earlier visit, which this visit counted as unchanged.
+    // Subtract the files copied by the earlier walk, which this walk counted as unchanged.
     let mut summary = syncer.summary.lock();
     summary.same_files = summary.same_files.saturating_sub(copied);
     Ok(())

@@ -105,8 +105,8 @@ impl Typed {
         self.instant(now, &TimeZone::system())
     }
 
-    /// Resolves the text with `read` in the cluster of `client`, whose instants may be ahead of the
-    /// [dates](Client::date).
+    /// Resolves the text to an instant with `read`, using the clock of `client`'s cluster. The cluster's
+    /// instants may be ahead of calendar [dates](Client::date).
     pub(crate) fn in_cluster(
         &self,
         client: &Client,

@@ -22,8 +22,8 @@ options! {
         report_depth: u32,
         /// Includes deleted directories that still contain retained entries. Ignored for a historical view.
         with_deleted: bool,
-        /// Reads every directory if a shard is slow. By default, the [stored totals](Usage::is_stored) are
-        /// returned in that case.
+        /// Reads every directory even if a shard is slow. By default, the [stored totals](Usage::is_stored)
+        /// are returned in that case.
         exact: bool,
         /// Returns the stored totals without querying all shards first. `exact` overrides this.
         stored: bool,

@@ -39,7 +39,8 @@ impl TreePath {
             names.extend([&*step.name, b"/"]);
             step = above;
         }
-        // Names directly in the root already have their slash.
+        // If the walk began at the root, omit its `/`, because a slash has already been added before the next
+        // name.
         names.push(if names.is_empty() || &*step.name != b"/" { &step.name } else { b"" });
         names.reverse();
         names.concat()

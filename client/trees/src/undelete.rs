@@ -48,15 +48,17 @@ options! {
 pub struct Undeleted {
     /// The inode that was restored to the path. `None` if the operation failed before that.
     pub inode: Option<InodeId>,
-    /// Set if the restored inode is a directory whose contents were restored.
+    /// Which of the directory's contents were restored. Set only if the restored inode is a directory that
+    /// was restored with its contents.
     pub contents: Option<UndeletedContents>,
     pub directories: u64,
     /// Number of restored entries other than directories.
     pub files: u64,
     pub refused: u64,
-    /// Entries that were moved away, and stay there.
+    /// Number of entries that were not restored, because they had been moved and remain at their new
+    /// location.
     pub elsewhere: u64,
-    /// Entries that were moved away, and were copied back.
+    /// Number of entries that had been moved away, and were copied back.
     pub copied: u64,
 }
 
@@ -65,12 +67,13 @@ pub struct Undeleted {
 pub enum UndeletedContents {
     /// Everything that was there at this instant and was deleted since.
     AsOf(Time),
-    /// For every name, the last entry before the end of a recursive removal, if that removal deleted it.
+    /// The entries deleted by a recursive removal that ran from `since` to `until`. For each name, this is
+    /// the last entry before the removal ended, provided that the removal deleted it.
     Removed { since: Time, until: Time },
 }
 
 impl UndeletedContents {
-    /// Returns the instant before which deletions are ignored.
+    /// Returns the start of the period whose deletions are undone.
     fn since(self) -> Time {
         match self {
             UndeletedContents::AsOf(at) => at.next(),
@@ -78,7 +81,7 @@ impl UndeletedContents {
         }
     }
 
-    /// Returns the instant from which deletions are ignored. Unset if there is no upper bound.
+    /// Returns the exclusive end of the period whose deletions are undone. Unset if there is no upper bound.
     fn until(self) -> Time {
         match self {
             UndeletedContents::AsOf(_) => Time::ZERO,
@@ -126,7 +129,8 @@ async fn undelete(
     let copies = if replace { Replace::File } else { Replace::Refuse };
     let mut tree = UndeleteTree {
         run: run.clone(),
-        // The real value is known once the directory itself has been restored.
+        // This value is provisional. Which contents to restore is known only once the directory itself has
+        // been restored.
         contents: UndeletedContents::AsOf(at),
         replace,
         copier: options
@@ -146,7 +150,7 @@ async fn undelete(
     let contents = contents.filter(|_| options.recursive && inode.is_directory());
     tree.contents = contents.unwrap_or(tree.contents);
     let tree = Arc::new(tree);
-    // The parent directory is not needed here, because it matters only for restoring the name itself.
+    // Pass the inode itself in place of its parent directory, which matters only for restoring the name.
     let top = UndeleteTarget { directory: inode, inode, path: options.to.as_ref().unwrap_or(path).into() };
     let result = if contents.is_some() { tree.all(top).await } else { Ok(()) };
     *undeleted = Undeleted { inode: Some(inode), contents, ..*tree.done.lock() };
@@ -172,7 +176,7 @@ async fn living_directory(
     }
     match client.resolve(path).await {
         Ok(inode) if inode.is_directory() => {
-            // Accept the directory only if it is the one that had the path at that time.
+            // Accept the existing directory only if it is the one that had the path at the instant `at`.
             let then = client.resolve_at(path, at).await.about(path)?;
             Ok((then.inode == inode).then_some((inode, Some(UndeletedContents::AsOf(at)))))
         }
@@ -209,7 +213,7 @@ async fn undelete_inode(
     Ok((inode, Some(UndeletedContents::Removed { since, until: death.died_at })))
 }
 
-/// Restores the name itself.
+/// Restores the entry at `path` itself, without the contents of a directory.
 async fn undelete_name(tree: &UndeleteTree, path: &ClusterPath, options: &UndeleteOptions) -> Result<Top> {
     let client = tree.run.client();
     let at = options.at;
@@ -244,13 +248,14 @@ async fn undelete_name(tree: &UndeleteTree, path: &ClusterPath, options: &Undele
             return Err(Error::refused(path, "is a directory").with_hint(Hint::UndeleteRecursively));
         }
         tree.elsewhere(&node, None).await?;
-        // The copy already includes all contents.
+        // The moved entry was copied back with all its contents, so there is nothing more to restore.
         return Ok((inode, None));
     };
     if death.target.is_link() && !at.is_unset() {
         tree.check_unwritten(&client.at(at).stat(path).await.about(path)?, &path.into()).await?;
     }
-    // Determine this before restoring the directory, because its own deletion marks the end of the removal.
+    // Determine which contents to restore before restoring the directory, because the directory's own
+    // deletion marks the end of the recursive removal.
     let contents = if !at.is_unset() {
         Some(UndeletedContents::AsOf(at))
     } else if inode.is_directory() && options.recursive {

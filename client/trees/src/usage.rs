@@ -62,7 +62,7 @@ impl Trees {
             let inode = client.resolve(&real).await.about(path)?;
             if quotas.iter().any(|quota| quota.directory == inode.0) {
                 let usage = match census.usage(inode).await {
-                    // Users can read only the stored totals for directories above their grants.
+                    // For directories above the ones granted to them, users can read only the stored totals.
                     Err(error) if error.is_outside_grants() => {
                         client.census_within(Duration::ZERO).await.about(path)?.usage(inode).await
                     }

@@ -16,7 +16,8 @@ use crate::run::OperationRun;
 use crate::transfer::TransferMemoryBudget;
 use crate::{ClusterPath, Error, Event, Hint, Operation, Result, TreePath, Trees};
 
-/// Maximum memory for one file, which covers one decoded round of a span's blocks.
+/// Maximum memory for verifying one file. This covers the portion of a span's blocks that is decoded at a
+/// time.
 const FILE_BYTES_MAX: u64 = 32 << 20;
 
 options! {
@@ -41,7 +42,8 @@ pub struct Verification {
     pub files_damaged: u64,
     /// Number of files that cannot be read completely.
     pub files_lost: u64,
-    /// Whether one of the lost files has blocks on unreachable disks.
+    /// Whether a file that cannot be read completely has blocks on unreachable disks, so that it may become
+    /// readable again.
     pub may_come_back: bool,
     pub faults: u64,
     pub bytes: u64,
@@ -98,7 +100,7 @@ struct VerifyTree {
     options: VerifyOptions,
     budget: TransferMemoryBudget,
     sum: Mutex<Verification>,
-    /// The anchors of hard-linked files whose history the walk has already seen.
+    /// The hidden directories (anchors) of hard-linked files whose history the walk has already visited.
     anchors: Mutex<HashSet<InodeId>>,
 }
 
@@ -106,7 +108,7 @@ struct FileToVerify {
     path: TreePath,
     inode: InodeId,
     size: u64,
-    /// Set for a file in history.
+    /// When the file was deleted or replaced. Set only for a file in history.
     died_at: Option<Time>,
 }
 

@@ -2,8 +2,8 @@
 //! after them.
 //!
 //! The most recently discovered directories are visited first, so the number of queued directories is at most
-//! about the depth of the tree times its width. A directory in which something was refused is left as
-//! *broken*, and so are its ancestors.
+//! about the depth of the tree times its width. A directory in which something was refused is flagged as
+//! *broken* when the walk leaves it, and so are its ancestors.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -54,8 +54,8 @@ pub(crate) trait Visitor: Send + Sync + 'static {
     /// [`Entered::children`].
     const IN_ORDER: bool = false;
 
-    /// Processes the directory and the files in it. If this fails, the directory is not left, and its
-    /// children are not visited.
+    /// Processes the directory and the files in it. If this fails, `leave` is not called for the directory,
+    /// and its children are not visited.
     fn enter(
         &self,
         node: &mut Self::Node,
@@ -118,7 +118,7 @@ impl<V: Visitor> DirectoryVisit for VisitBy<V> {
 /// A directory that the walk has not left yet.
 struct WalkJob {
     visit: Box<dyn DirectoryVisit>,
-    /// The key under which the parent directory waits for this one.
+    /// The key of the parent directory in the map of directories that are waiting for their children.
     parent: Option<u64>,
     is_entered: bool,
     broken: bool,
@@ -130,7 +130,8 @@ impl WalkJob {
         visits.into_iter().rev().map(move |visit| WalkJob { visit, parent, is_entered: false, broken: false })
     }
 
-    /// Enters the directory, or leaves it and returns `None`.
+    /// Runs the visitor's `enter` callback. If the directory was already entered, runs `leave` instead and
+    /// returns `None`.
     async fn step(mut self) -> (WalkJob, Result<Option<Entered<Box<dyn DirectoryVisit>>>>) {
         let result = if self.is_entered {
             self.visit.leave(self.broken).await.map(|()| None)
@@ -141,8 +142,8 @@ impl WalkJob {
     }
 }
 
-/// Visits the trees below `roots`. Refusals are reported and the walk continues. The first final error ends
-/// the walk.
+/// Visits the trees below `roots`. Refusals are reported and the walk continues. The first error that would
+/// affect other paths too (a final error) ends the walk.
 pub(crate) async fn visit<V: Visitor>(visitor: Arc<V>, roots: Vec<V::Node>, run: &OperationRun) -> Result {
     visit_all(boxed(&visitor, roots), V::IN_ORDER, &|error| run.tolerate(error)).await
 }

@@ -3,8 +3,8 @@
 //!
 //! A batch contains net changes, so a batch over a longer period cannot replace it. For example, a file that
 //! the first batch reports as added would be missing from the longer one if it has been removed by then. The
-//! end of a batch is therefore saved before the batch is returned, and the same batch is repeated until it is
-//! committed.
+//! end time of a batch is therefore saved before the batch is returned, and the same batch is repeated until
+//! it is committed.
 
 mod cursor;
 
@@ -45,8 +45,8 @@ impl WatchOptions {
 #[non_exhaustive]
 pub struct Batch {
     pub from: Time,
-    /// The end of the batch. Pass it to [`Client::at`](eggs_client::Client::at) to read the tree as of this
-    /// batch.
+    /// The instant at which the batch ends. Pass it to [`Client::at`](eggs_client::Client::at) to read the
+    /// tree as of this batch.
     pub to: Time,
     pub differences: Differences,
 }
@@ -175,8 +175,8 @@ impl Watch {
         };
         self.lookout.note_comparison(began.elapsed());
         if differences == Differences::default() {
-            // Advance the cursor anyway, so that it does not fall out of the retention period while the tree
-            // is idle.
+            // Advance the cursor although nothing changed, so that it does not fall out of the retention
+            // period while the tree is idle.
             self.move_cursor(WatchCursor { at: to, next: None }).await?;
             return Ok(None);
         }

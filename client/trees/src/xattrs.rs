@@ -22,8 +22,8 @@ pub(crate) type Xattrs = Vec<(Bytes, Bytes)>;
 /// Maximum total size of one file's attribute names on Linux.
 const NAMES_BYTES_MAX: usize = 64 << 10;
 
-/// The attributes that are removed from an existing copy if its original lacks them. The copy keeps all
-/// others, such as ratings that users added.
+/// Selects the extended attributes that are removed from an existing copy if its original lacks them. The
+/// copy keeps all others, such as ratings that users added.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum MirroredXattrs {
     /// Only ACLs, because the original is on a disk that may not store the other attributes.
@@ -31,7 +31,7 @@ pub(crate) enum MirroredXattrs {
     Acls,
     /// ACLs, plus object headers, metadata, tags and checksums.
     Objects,
-    /// All attributes. Used for rollbacks.
+    /// All extended attributes. Used for rollbacks.
     All,
 }
 

@@ -1,4 +1,5 @@
-//! Admission checks that the coordinator's host applies to every request, regardless of its state.
+//! Admission checks that the coordinator's host applies to every request, regardless of the coordinator's
+//! state.
 
 use bytes::Bytes;
 use eggs_proto::access::Caller;
@@ -39,7 +40,8 @@ pub fn admit(
     if header.cluster_id != cluster.0[..] {
         return Err(CrossdirError::WrongCluster.with(format_args!("this is cluster {cluster}")));
     }
-    // Anything the store proposes after a log read must have a later time than the reader's cut (BK-1).
+    // Advance the clock to the cutoff time (cut) of a log read, because anything that this metadata daemon
+    // proposes afterwards must have a later time (BK-1).
     let cut = if let Some(Op::ReadLog(op)) = &request.op { op.cut } else { 0 };
     if !observe(Time(header.time.max(cut))) {
         return Err(CrossdirError::ClockAhead.bare());

@@ -1,8 +1,9 @@
-//! Area permission checks for transactions (ADR 0055).
+//! Permission checks for transactions in access areas, which are directory trees with grants (ADR 0055).
 //!
-//! In a closed cluster, the area lists of a transaction's directories are read before the transaction is
-//! logged. Each step carries the list, and a shard refuses the step if the directory has been marked as an
-//! area since then. Neither the driver nor a replica therefore has to decide a permission (WI-9).
+//! In a cluster that requires logins (a closed cluster), the list of access areas that contain a
+//! transaction's directories is read before the transaction is logged. Each step carries the list, and a
+//! shard refuses the step if the directory has been marked as an access area since then. Neither the
+//! transaction driver nor a replica therefore has to decide a permission (WI-9).
 
 use eggs_proto::access::Caller;
 use eggs_proto::pb::crossdir_request::Op;
@@ -38,7 +39,7 @@ pub fn target(op: &Op) -> Option<InodeId> {
     target.is_directory().then_some(target)
 }
 
-/// Refuses a caller that lacks the role for `op` in a directory whose area list is `areas`.
+/// Refuses a caller that lacks the role for `op` in a directory that belongs to the access areas `areas`.
 ///
 /// # Errors
 /// See [`agreed`].
@@ -51,14 +52,15 @@ pub fn check_role(op: &Op, caller: &Caller, areas: &[u64]) -> Result<(), pb::Err
     }
 }
 
-/// Returns the area list for the transaction. `lists` holds the area list of each of its [`directories`], or
-/// `None` for a directory that does not exist.
+/// Returns the list of access areas for the transaction, which must be the same for all its directories.
+/// `lists` holds the list for each of its [`directories`], or `None` for a directory that does not exist.
 ///
 /// # Errors
 /// Returns the error to send if the request is new. A repeated request gets its original reply instead.
 pub fn agreed(op: &Op, caller: &Caller, lists: Vec<Option<Vec<u64>>>) -> Result<Vec<u64>, pb::Error> {
     lists.iter().flatten().try_for_each(|areas| check_role(op, caller, areas))?;
-    // A missing directory is refused, because it could be created in any area before the steps run.
+    // A missing directory is refused, because it could be created in any access area before the transaction's
+    // steps run.
     let mut lists: Vec<Vec<u64>> = lists.into_iter().collect::<Option<_>>().ok_or(CrossdirError::NotFound)?;
     lists.dedup();
     if lists.len() > 1 {

@@ -1,8 +1,9 @@
-//! Tracks the callers that are waiting for the driver.
+//! Tracks the callers that are waiting for a reply from the transaction driver.
 //!
-//! The shell registers each caller with [`Callers::wait`], and passes the outputs of each driver step to
-//! [`Callers::answers`]. When the shell drops its driver, it also [dismisses](Callers::dismiss) the callers.
-//! They then retry, and the next driver finds their transactions (XD-2).
+//! The I/O layer around the driver (the shell) registers each caller with [`Callers::wait`], and passes the
+//! outputs of each driver step to [`Callers::answers`]. When the shell drops its driver, it also
+//! [dismisses](Callers::dismiss) the callers. They then retry, and the next driver finds their transactions
+//! (XD-2).
 //!
 //! A caller is whatever value the shell needs to send a reply. The shell owns the clock, and ends each wait
 //! after [`WAIT_MAX`].
@@ -23,7 +24,7 @@ pub const WAIT_MAX: Duration = Duration::from_secs(10);
 /// scanning the other entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Awaited {
-    /// The result of a move, for a reader that found a name locked by it.
+    /// The result of a move, for a reader that found a name locked by that move.
     Move(TransactionId),
     /// The answer to the caller's own transaction.
     Answer(TransactionId),
@@ -57,7 +58,8 @@ impl Answer {
         match self {
             Answer::Done(_, reply) => result_of(reply),
             Answer::Stale => Reply::Error(CrossdirError::StaleSession.bare()),
-            // A new driver is being created.
+            // The transaction has no recorded result and a new driver is being created, so tell the caller to
+            // retry.
             Answer::InProgress(_) | Answer::Unknown => Reply::Error(CrossdirError::InProgress.bare()),
         }
     }
@@ -110,7 +112,8 @@ impl<C> Callers<C> {
     /// outputs of that step.
     pub fn answers(&mut self, driver: &Driver, outputs: &[Output]) -> Vec<(C, Reply)> {
         let mut answers = Vec::new();
-        // Another driver may have decided more by now.
+        // This driver has been replaced, so answer no caller from its state. Its successor may have decided
+        // more transactions by now.
         if outputs.contains(&Output::Replaced) {
             return answers;
         }

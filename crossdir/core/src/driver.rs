@@ -1,8 +1,9 @@
 //! Runs transactions: takes their locks, sends their steps to the shards, retries steps whose outcome is
-//! unknown, replies to the callers, and records and forgets finished transactions in batches.
+//! unknown, and replies to the callers. In batches, it records finished transactions and tells the shards to
+//! forget them.
 //!
-//! The driver keeps its state in memory only, and it is deterministic: `step(input, now) -> outputs`. The
-//! shell around the driver:
+//! The driver keeps its state in memory only, and it is deterministic: `step(input, now) -> outputs`. The I/O
+//! layer around the driver (the shell):
 //! 1. logs [`Driver::take_over`] when its host becomes leader of the coordinator's group, then creates the
 //!    driver with [`Driver::taken_over`], and drops the driver when the host is no longer leader;
 //! 2. passes the driver the state machine's effects in the order they were applied (effects older than the
@@ -36,11 +37,12 @@ pub const WAITING_MOVES_MAX: usize = 128;
 /// Maximum total number of unfinished transactions.
 pub const RUNNING_MAX: usize = 16_384;
 /// Maximum number of finished transactions that the shards still remember. This is enough for a minute of
-/// heavy traffic while one stuck transaction keeps the floor from rising.
+/// heavy traffic while one stuck transaction prevents newer ones from being forgotten.
 pub const ENDED_MAX: usize = 262_144;
 /// Maximum number of finished transactions in one log entry.
 pub const RECORD_BATCH: usize = 128;
-/// How long the first finished transaction of a batch waits for others.
+/// How long the first finished transaction of a batch waits for others before the batch is proposed to the
+/// log.
 pub const RECORD_DELAY: Duration = Duration::from_millis(5);
 /// Timeout after which a proposal that has not been applied is proposed again.
 pub const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
@@ -90,7 +92,7 @@ impl Received<pb::shard_reply::Result> {
 
 #[derive(Debug, Clone, PartialEq)]
 pub enum Input {
-    /// The machine applied an entry.
+    /// The coordinator's state machine applied a log entry.
     Effect(Effect),
     /// Answers [`Output::SendWrite`] with the result of its one operation.
     Write { tag: u64, received: Received<pb::WriteResult> },
@@ -103,7 +105,8 @@ pub enum Input {
 #[derive(Debug, Clone, PartialEq)]
 #[expect(clippy::large_enum_variant, reason = "most outputs are writes, and each is taken at once")]
 pub enum Output {
-    /// One operation for a shard. The shell may send several operations for one shard in one request.
+    /// Send one write operation to a shard. The I/O layer (shell) may combine several operations for one
+    /// shard in one request.
     SendWrite {
         shard: ShardId,
         op: pb::WriteOp,
@@ -120,7 +123,7 @@ pub enum Output {
         transaction: TransactionId,
         reply: pb::CrossdirReply,
     },
-    /// Another driver has taken over: drop this one, and make a new one if this host is still leader.
+    /// Another driver has taken over. Drop this driver, and create a new one if this host is still leader.
     Replaced,
 }
 
@@ -130,16 +133,18 @@ pub enum MoveState {
     /// The transaction no longer has a name locked, or never had one.
     Over,
     NotMade,
-    /// Both names changed at this time.
+    /// The move took effect at this time, for both the old and the new name.
     Made(Time),
-    /// The deciding step has been sent, or an earlier driver may have sent it.
+    /// The move's outcome is unknown, because the step that decides it has been sent, or may have been sent
+    /// by an earlier driver.
     Undecided,
-    /// The locked name has pointed to the given inode since the given time.
+    /// An exchange has taken effect: the name that it locked has pointed to the given inode since the given
+    /// time.
     Exchanged(Time, InodeId),
 }
 
 impl MoveState {
-    /// `None` if the outcome is not certain yet.
+    /// Converts the move's state to a reply. Returns `None` if the outcome is not certain yet.
     pub fn reply(self) -> Option<pb::ResolveMoveReply> {
         let (outcome, moved_at, target) = match self {
             MoveState::Over => (pb::MoveOutcome::MoveOver, 0, 0),
@@ -159,7 +164,8 @@ pub struct Driver {
     id: u64,
     locks: Locks,
     moves: MoveScheduler,
-    /// Directory moves that may proceed, but whose clearance has not been proposed to the log yet.
+    /// Directory moves that have passed the loop check, but whose permission to proceed (clearance) has not
+    /// been proposed to the log yet.
     to_clear: Vec<TransactionId>,
     /// The unfinished transactions.
     running: BTreeMap<TransactionId, RunningTransaction>,
@@ -168,10 +174,10 @@ pub struct Driver {
     tags: BTreeMap<u64, RequestOwner>,
     next_tag: u64,
     timers: BTreeSet<(Time, DriverTimer)>,
-    /// Transactions whose steps are done and whose end is still to be proposed.
+    /// Transactions whose steps are done and whose completion has not been proposed to the log yet.
     to_finish: VecDeque<TransactionId>,
     finish_at: Option<Time>,
-    /// Transactions that are finished but not retired.
+    /// Transactions that are finished, but whose rows have not been deleted (retired) yet.
     ended: BTreeMap<TransactionId, EndedTransaction>,
     forgetting: Forgetting,
     to_retire: VecDeque<TransactionId>,
@@ -183,14 +189,14 @@ struct RunningTransaction {
     steps: Box<dyn TransactionSteps + Send>,
     /// The login of the transaction's caller.
     by: String,
-    /// The area list of the transaction's directories.
+    /// The access areas (trees with grants) that contain the transaction's directories.
     areas: Vec<u64>,
     started_at: Time,
     shards: BTreeSet<ShardId>,
     answer: Option<pb::CrossdirReply>,
-    /// An answer that the caller gets only after it is recorded.
+    /// An answer that the caller gets only after the log has recorded it.
     recorded_answer: Option<pb::CrossdirReply>,
-    /// Whether the log has cleared this move of a directory.
+    /// Whether the log has recorded that this directory move may proceed.
     cleared: bool,
     phase: TransactionPhase,
     /// Whether an earlier driver began the transaction, and so may already have sent steps to the shards.
@@ -205,11 +211,13 @@ enum TransactionPhase {
     Asking(Asking),
     /// Waiting for conflicting directory moves.
     Blocked,
-    /// Waits until the log has recorded that the move may continue. `proposed_at` is when that was proposed.
+    /// Waiting for the log to record that the directory move may proceed. `proposed_at` is when that log
+    /// entry was proposed.
     Clearing {
         proposed_at: Option<Time>,
     },
-    /// All steps are done, and the end waits to be recorded. `proposed_at` is when that was proposed.
+    /// All steps are done, and the transaction waits for the log to record its completion. `proposed_at` is
+    /// when that log entry was proposed.
     Over {
         proposed_at: Option<Time>,
     },
@@ -221,7 +229,7 @@ struct Asking {
     request: StepRequest,
     tag: u64,
     attempts: u32,
-    /// Sent, and no failure reported since.
+    /// Whether the request has been sent, with no failure reported since.
     sent: bool,
     timer: Time,
     /// Why the last attempt failed.
@@ -260,8 +268,8 @@ impl Driver {
     }
 
     /// Creates the driver with the number that the host received for its [`take_over`](Driver::take_over),
-    /// and returns it with its first requests. Returns `None` if a later driver has taken over, in which case
-    /// the host must take over again.
+    /// and returns the driver with its first requests. Returns `None` if a later driver has taken over, in
+    /// which case the host must take over again.
     ///
     /// # Errors
     /// See [`Driver::recover`].
@@ -277,11 +285,11 @@ impl Driver {
         Driver::recover(view, now).map(Some)
     }
 
-    /// Creates a driver for the transactions that are not retired in `view`, and returns it with its first
-    /// requests.
+    /// Creates a driver for the transactions that still have rows in `view`, and returns the driver with its
+    /// first requests.
     ///
-    /// `now` must be later than the `now` of every earlier driver on this host. Tags are counted from `now`,
-    /// so that a late reply to an earlier driver is not mistaken for a reply to this one.
+    /// `now` must be later than the `now` of every earlier driver on this host. Request tags are counted from
+    /// `now`, so that a late reply to an earlier driver is not mistaken for a reply to this one.
     ///
     /// # Errors
     /// Fails if the table fails or a row cannot be decoded.
@@ -373,8 +381,8 @@ impl Driver {
         self.timers.first().map(|&(at, _)| at)
     }
 
-    /// Returns the reply to a transaction, if it is certain. The driver keeps the reply until the transaction
-    /// is retired.
+    /// Returns the reply to a transaction, if it is certain. The driver keeps the reply until the
+    /// transaction's row is deleted (retired).
     pub fn reply(&self, transaction: TransactionId) -> Option<&pb::CrossdirReply> {
         match self.running.get(&transaction) {
             Some(running) => running.answer.as_ref(),
@@ -387,8 +395,8 @@ impl Driver {
         self.running.contains_key(&transaction)
     }
 
-    /// Returns the state of a move, for a reader that found a name locked by it. The result is valid for any
-    /// time at which the caller knows that no newer driver existed.
+    /// Returns the state of a move, for a reader that found a name locked by that move. The result is valid
+    /// for any time at which the caller knows that no newer driver existed.
     pub fn resolve(&self, transaction: TransactionId) -> MoveState {
         let Some(running) = self.running.get(&transaction) else { return MoveState::Over };
         let over = matches!(running.phase, TransactionPhase::Over { .. });
@@ -407,7 +415,8 @@ impl Driver {
         self.running.len()
     }
 
-    /// Whether everything is retired, so that nothing is left to do.
+    /// Whether the driver has no work left, because all transactions are finished and their rows deleted
+    /// (retired).
     pub fn is_idle(&self) -> bool {
         self.running.is_empty() && self.ended.is_empty()
     }
@@ -444,7 +453,8 @@ impl Driver {
             recorded_answer: None,
             cleared,
             phase: TransactionPhase::Queued,
-            // A move of a directory sends no step to the shards before it is cleared.
+            // A directory move sends no step to the shards until the log has permitted (cleared) it, so an
+            // earlier driver cannot have started one that is not cleared.
             recovered: recovered && (owned.is_empty() || cleared),
         };
         if cleared && !owned.is_empty() {
@@ -528,7 +538,7 @@ impl Driver {
         self.on_outcome(transaction, tag, outcome, now, out);
     }
 
-    /// An `Err` in `outcome` says why the outcome of the step is unknown.
+    /// Handles the outcome of a transaction's step. An `Err` in `outcome` says why the outcome is unknown.
     fn on_outcome(
         &mut self,
         transaction: TransactionId,
@@ -587,7 +597,8 @@ impl Driver {
         }
     }
 
-    /// Ends a transaction whose steps are all done: queues its end for recording and releases its locks.
+    /// Ends a transaction whose steps are all done: queues its completion for recording in the log, and
+    /// releases its locks.
     fn over(&mut self, transaction: TransactionId, now: Time, out: &mut Vec<Output>) {
         let Some(running) = self.running.get_mut(&transaction) else { return };
         running.phase = TransactionPhase::Over { proposed_at: None };

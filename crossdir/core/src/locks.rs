@@ -1,5 +1,5 @@
-//! Decides which transactions may run, using strictly first-come, first-served locks on edges and
-//! directories.
+//! Decides which transactions may run, using strictly first-come, first-served locks on directory entries
+//! (edges) and directories.
 //!
 //! A transaction requests all its locks together when it is begun, and joins the queue of each. It runs when
 //! all of them are granted. A queue grants only from its front: an exclusive lock when nothing is held, and
@@ -15,8 +15,8 @@ use eggs_proto::{InodeId, TransactionId};
 /// A resource that can be locked.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Resource {
-    /// A directory. A shared lock means that it must continue to exist. An exclusive lock means that it is
-    /// being removed or restored.
+    /// A directory. A shared lock means that the directory must continue to exist. An exclusive lock means
+    /// that the directory is being removed or restored.
     Directory(InodeId),
     /// A directory entry, identified by its directory and name.
     Edge(InodeId, Bytes),
@@ -40,8 +40,8 @@ impl LockSet {
         self
     }
 
-    /// Adds the locks needed to change a name: an exclusive lock on its edge and a shared lock on its
-    /// directory.
+    /// Adds the locks needed to change a name: an exclusive lock on the directory entry and a shared lock on
+    /// its directory.
     #[must_use]
     pub fn with_name(self, directory: InodeId, name: &Bytes) -> LockSet {
         self.with(Resource::Edge(directory, name.clone()), Mode::Exclusive)

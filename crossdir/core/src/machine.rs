@@ -29,7 +29,7 @@ pub enum Effect {
     Retired(Vec<TransactionId>),
     /// A new driver with the given number has taken over.
     TakenOver(u64),
-    /// These moves of directories may continue.
+    /// The log has recorded that these directory moves may proceed.
     Cleared(Vec<TransactionId>),
 }
 
@@ -180,8 +180,8 @@ fn finish_transactions(
     Ok(Outcome { reply: Bytes::new(), effects: vec![Effect::Finished(finished)] })
 }
 
-/// Deletes finished transactions. An unfinished one stays (XD-4). One that is already deleted counts as
-/// retired.
+/// Deletes (retires) the rows of finished transactions. An unfinished transaction stays (XD-4). A transaction
+/// whose row is already deleted counts as retired.
 fn retire_transactions(
     tx: &mut Tx<'_>,
     retire: pb::RetireTransactions,
@@ -198,7 +198,8 @@ fn retire_transactions(
     Ok(Outcome { reply: Bytes::new(), effects: vec![Effect::Retired(retired)] })
 }
 
-/// Keeps the answer of a retired transaction, if its session has not begun a newer call (XD-2).
+/// Saves the answer of a transaction whose row is deleted (retired) in its session's row, unless the session
+/// has begun a newer call (XD-2).
 fn keep_for_session(
     tx: &mut Tx<'_>,
     session: SessionId,
@@ -218,7 +219,7 @@ fn keep_for_session(
 }
 
 /// Deletes a few sessions that were unused for [`SESSION_TTL`]. Each call continues where the last one
-/// stopped. A session whose transaction is not retired stays.
+/// stopped. A session stays as long as its transaction still has a row.
 fn sweep(tx: &mut Tx<'_>, now: Time) -> Result<(), TableError> {
     let from = match tx.get(schema::SWEEP)? {
         Some(last) => eggs_machine::table::after(&last),
@@ -266,7 +267,8 @@ pub fn answer<T: Table + ?Sized>(view: &T, session: SessionId, sequence: u64) ->
     Ok(reply.map_or(Answer::InProgress(transaction), |reply| Answer::Done(transaction, reply)))
 }
 
-/// Returns the recorded reply of a transaction, or `None` if it is unfinished or retired.
+/// Returns the recorded reply of a transaction, or `None` if the transaction is unfinished or its row has
+/// been deleted (retired).
 ///
 /// # Errors
 /// Fails if the table fails.
@@ -278,13 +280,13 @@ pub fn reply_of<T: Table + ?Sized>(
     Ok(schema::transaction(view, transaction)?.and_then(|row| row.reply))
 }
 
-/// A transaction that is not retired.
+/// A transaction that has begun and whose row has not been deleted (retired) yet.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Pending {
     pub transaction: TransactionId,
     pub begin: pb::BeginTransaction,
     pub started_at: Time,
-    /// Whether the log has cleared this move of a directory.
+    /// Whether the log has recorded that this directory move may proceed.
     pub cleared: bool,
 }
 

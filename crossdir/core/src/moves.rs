@@ -35,14 +35,14 @@ use eggs_proto::{InodeId, TransactionId};
 pub(crate) struct MoveClaim {
     /// The directories that are moved: one, or two for an exchange.
     pub(crate) targets: Vec<InodeId>,
-    /// The new parent, its owner, and so on, up to the root or to where the read ended. For an exchange, this
-    /// holds the ancestors of both new parents.
+    /// The new parent, its parent, and so on, up to the root or to the directory at which the check stopped.
+    /// For an exchange, this holds the ancestors of both new parents.
     pub(crate) ancestors: Vec<InodeId>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum MoveDecision {
-    /// The ancestors that the move has read are still current.
+    /// The move may proceed, because the ancestors that it has read are still current.
     Clear,
     /// The move must wait. When another move ends, [`MoveScheduler::over`] returns this one if it should read its
     /// ancestors again.
@@ -53,22 +53,23 @@ pub(crate) enum MoveDecision {
 
 #[derive(Debug, Default)]
 pub(crate) struct MoveScheduler {
-    /// The clear and unfinished moves, with their targets.
+    /// The unfinished directory moves that have been allowed to proceed (are clear), each with the
+    /// directories that it moves.
     clear: BTreeMap<TransactionId, Vec<InodeId>>,
     /// The waiting moves, with the ancestors that they last read.
     waiting: BTreeMap<TransactionId, MoveClaim>,
-    /// The moves that are reading their ancestors, each with the directories whose owner has changed since
-    /// the read began.
+    /// The moves that are reading their new parent's ancestors, each with the directories whose parent has
+    /// changed since the read began.
     reading: BTreeMap<TransactionId, BTreeSet<InodeId>>,
 }
 
 impl MoveScheduler {
-    /// Notes that the move begins to read its ancestors.
+    /// Records that a directory move begins to read its new parent's ancestors.
     pub(crate) fn read(&mut self, transaction: TransactionId) {
         self.reading.insert(transaction, BTreeSet::new());
     }
 
-    /// Notes a move that an earlier driver cleared and may have begun.
+    /// Registers a directory move that an earlier driver allowed to proceed and may have begun.
     pub(crate) fn restore(&mut self, transaction: TransactionId, targets: Vec<InodeId>) {
         self.clear.insert(transaction, targets);
     }
@@ -98,7 +99,8 @@ impl MoveScheduler {
             return MoveDecision::Wait;
         }
         if claim.ancestors.iter().any(|ancestor| changed.contains(ancestor)) {
-            // The move keeps its place, so that later moves cannot keep changing its ancestors.
+            // The move keeps its place among the waiting moves, so that later moves cannot keep changing its
+            // ancestors.
             self.waiting.insert(transaction, claim);
             self.read(transaction);
             return MoveDecision::ReadAgain;

@@ -97,15 +97,16 @@ pub fn prepare<T: Table + ?Sized>(
     Ok(pb::CrossdirCommand { command: Some(pb::crossdir_command::Command::Begin(begin)) })
 }
 
-/// Returns the purge as it must be logged at `level`. Older replicas cannot store the flags added in level 4,
-/// and those flags have no meaning below that level.
+/// Returns the purge as it must be logged at the feature level `level`. Older replicas cannot store the flags
+/// added in feature level 4, and those flags have no meaning below that level.
 fn purge_as_at(level: u32, op: &pb::PurgeInode) -> pb::PurgeInode {
     let mut op = op.clone();
     if let Some(removal) = op.removal.as_mut().filter(|_| level < LEVEL_0_4_0) {
         removal.breaks_locks = false;
         removal.knows_versions = false;
     }
-    // This flag only concerns entries that own nothing, and purging those needs no transaction.
+    // Clear `knows_moved_versions`, because it only concerns entries that do not own their inode, and purging
+    // those needs no transaction.
     op.removal.iter_mut().for_each(|removal| removal.knows_moved_versions = false);
     op
 }
@@ -134,7 +135,7 @@ fn checked_mkdir(op: &pb::Mkdir) -> Result<pb::Mkdir, pb::Error> {
     check_name(&op.name)?;
     let mut op = op.clone();
     if let Some(more) = &mut op.more {
-        // This field applies only to files, and 0.3.0 replicas would not store it.
+        // Clear `inheritance`, because it applies only to files, and 0.3.0 replicas would not store it.
         more.inheritance = 0;
         more.xattrs = xattrs::of_new(&more.xattrs).map_err(|error| match error {
             XattrError::Name => CrossdirError::InvalidName.with(error),
@@ -155,7 +156,7 @@ fn check_mkdir_path(op: &pb::MkdirPath) -> Result<(), pb::Error> {
             format_args!("{count} directories to create in one request, the maximum is {MKDIR_NAMES_MAX}");
         return Err(CrossdirError::TooDeep.with(what));
     }
-    // The driver keeps unfinished requests in memory, and there can be many.
+    // Limit the path's length, because the driver keeps unfinished requests in memory, and there can be many.
     if op.names.iter().map(|name| name.len() + 1).sum::<usize>() > PATH_BYTES_MAX {
         return Err(
             CrossdirError::NameTooLong.with(format_args!("a path of more than {PATH_BYTES_MAX} bytes"))
@@ -264,7 +265,7 @@ fn check_purge(op: &pb::PurgeInode) -> Result<(), pb::Error> {
     Ok(())
 }
 
-/// Checks a dead edge and its target.
+/// Validates the fields that identify a deleted directory entry and its target.
 fn check_dead(directory: u64, name: &Bytes, died_at: u64, target: u64) -> Result<(), pb::Error> {
     check_directory(directory, "directory")?;
     check_name(name)?;

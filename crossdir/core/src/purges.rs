@@ -3,13 +3,13 @@
 
 use eggs_proto::{CrossdirError, ServiceError, pb};
 
-/// Returns the dead entry that the registry is asked to check.
+/// Returns the deleted entry that the registry is asked to check before it is purged.
 pub fn entry(op: &pb::PurgeInode) -> pb::DeadEntry {
     pb::DeadEntry { directory: op.directory, name: op.name.clone(), died_at: op.died_at, target: op.target }
 }
 
-/// Applies the registry's reply to the purge. The purge then keeps the instants of all snapshots readable,
-/// regardless of which ones its sender listed.
+/// Applies the result of the registry's check to the purge. The purge then keeps the instants of all
+/// snapshots readable, regardless of which snapshots its sender listed.
 ///
 /// # Errors
 /// Returns the error to send for a new request if its entry is still needed or does not exist.

@@ -20,7 +20,7 @@ pub struct IncomingEntry {
     pub directory: InodeId,
     pub name: Bytes,
     pub arrival: Arrival,
-    /// The directory in which the inode is counted before the transaction.
+    /// The directory whose usage includes the inode before the transaction.
     pub from: Option<InodeId>,
 }
 
@@ -65,8 +65,8 @@ pub fn entries(op: &Op) -> Vec<IncomingEntry> {
 }
 
 impl IncomingEntry {
-    /// Returns how much the directory grows if the arrival uses `amount` and the entry that it replaces used
-    /// `replaced`.
+    /// Returns how much the directory's usage grows if the incoming content uses `amount` and the entry that
+    /// it replaces used `replaced`.
     pub fn growth(&self, amount: Amount, replaced: Amount) -> Amount {
         match self.arrival {
             Arrival::Directories(_) if replaced != Amount::ZERO => Amount::ZERO,
@@ -75,7 +75,7 @@ impl IncomingEntry {
     }
 }
 
-/// Returns the credit needed for `growth` under each quota in `to` that is not also in `from`.
+/// Returns the quota credit needed for `growth` under each quota in `to` that is not also in `from`.
 pub fn wanted(from: &[pb::Quota], to: &[pb::Quota], growth: Amount) -> Vec<pb::WantedCredit> {
     let entered = to.iter().filter(|quota| from.iter().all(|left| left.directory != quota.directory));
     let wanted = |quota: &pb::Quota| pb::WantedCredit {

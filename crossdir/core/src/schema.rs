@@ -5,10 +5,10 @@
 //! | `M` | [`pb::CrossdirMetaRow`] |
 //! | `T` transaction (u64, big endian) | [`pb::CrossdirTransactionRow`]: begun, not yet retired |
 //! | `S` session (u64, big endian) | [`pb::CrossdirSessionRow`]: the last transaction of the session |
-//! | `W` | the session the sweep of old sessions stopped at (a key of `S`) |
+//! | `W` | the `S` key at which the sweep of old sessions last stopped |
 //!
-//! Transactions sort by id, which is the order they were begun in: that is the order a new driver
-//! takes them up again (XD-5).
+//! Transactions sort by id, which is the order in which they were begun. A new driver resumes them in that
+//! order (XD-5).
 
 use bytes::Bytes;
 use eggs_machine::table::scan;
@@ -59,7 +59,7 @@ pub(crate) fn session(
     table.get(&session_key(session))?.map(|bytes| decode(&bytes, "session row")).transpose()
 }
 
-/// The transactions that are not retired, in the order they were begun.
+/// Reads the transactions whose rows have not been deleted (retired), in the order they were begun.
 pub(crate) fn transactions(
     table: &dyn Table,
 ) -> Result<Vec<(TransactionId, pb::CrossdirTransactionRow)>, TableError> {

@@ -1,5 +1,5 @@
 //! Ensures that a directory is removed or replaced only by a caller who may remove the settings on it (SE-2).
-//! This is checked before the transaction is logged, like the transaction's [areas](crate::areas).
+//! Like permissions in [access areas](crate::areas), this is checked before the transaction is logged.
 
 use eggs_proto::access::{Caller, Role};
 use eggs_proto::limits::LEVEL_0_4_0;

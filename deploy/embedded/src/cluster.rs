@@ -25,7 +25,7 @@ use crate::manifest::DISKS_MAX;
 use crate::named::{DiskPath, NamedDisk, NamedDiskState};
 use crate::{copies, loss, mishaps, plan, repair};
 
-/// A start fails if it makes no progress for this long after the shards are checked.
+/// Startup fails if it makes no progress for this long after the shards have finished their startup checks.
 pub(crate) const READY_MAX: Duration = Duration::from_secs(60);
 /// The shortest pause between two checks for readiness. A whole start takes about a tenth of a second.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(3);
@@ -39,8 +39,8 @@ const PORT_TRIES: usize = 100;
 pub struct Config {
     /// The cluster's data directory. It is created if it is missing.
     pub data: PathBuf,
-    /// The address on which the first host serves all its services. The other hosts use the following ports.
-    /// Port 0 picks free ports.
+    /// The address on which the first host serves all its services. The other hosts use the subsequent port
+    /// numbers. Port 0 picks free ports.
     pub listen: SocketAddr,
     /// The number of disks. If unset, an existing cluster keeps its disks, and a new one gets 8, or 3 per
     /// host with 3 hosts, or 2 per host with 5 hosts. If it is more than the cluster has, new disks are
@@ -61,7 +61,7 @@ pub struct Config {
 pub struct More {
     /// Buckets that every host serves in addition to its disks.
     pub buckets: Vec<eggs_cloud::Bucket>,
-    /// Whether a new cluster is closed even if other machines can reach it.
+    /// Whether a new cluster is closed (requires logins) even if other machines can reach it.
     pub closed: bool,
     /// The name or address at which clients and the hosts themselves reach the cluster, and the first host's
     /// external port if it differs from the listening port.
@@ -81,8 +81,8 @@ pub struct More {
     pub metadata_memory: Option<u64>,
     /// The memory for the indexes of all disks.
     pub index: eggs_blockd::args::IndexArgs,
-    /// Whether the start returns while shards are still being checked. Requests then wait for their shards,
-    /// and [`Cluster::ready`] waits for all of them.
+    /// Whether startup returns while shards are still running their startup checks. Requests then wait for
+    /// their shards, and [`Cluster::ready`] waits for all of them.
     pub returns_unchecked: bool,
 }
 
@@ -233,7 +233,7 @@ impl Cluster {
         }
     }
 
-    /// Records what the cluster consists of, and waits until all of it serves.
+    /// Records the cluster's hosts and disks in its manifest, and waits until all of them are serving.
     async fn complete(&mut self) -> Result<(), StartError> {
         self.common.layout.learn_new_disks()?;
         let layout = &self.common.layout;
@@ -328,8 +328,8 @@ impl Cluster {
         Secret::load(&self.data().join("secret")).is_ok_and(|secret| !secret.gate().is_closed())
     }
 
-    /// Gives the root directory of a new cluster to the user of this process, who could not write there
-    /// through a mount otherwise. A root whose attributes were ever changed stays as it is.
+    /// Makes this process's user the owner of a new cluster's root directory, because that user could not
+    /// otherwise write there through a mount. A root whose attributes were ever changed is left unchanged.
     pub fn own_root(&self) -> BoxFuture<'static, Result<(), ClientError>> {
         let uid = rustix::process::geteuid();
         let gid = rustix::process::getegid();
@@ -370,12 +370,13 @@ impl Cluster {
         (0..layout.disks).filter(|&n| !layout.is_retired(n)).count()
     }
 
-    /// Whether some of its disks are from [`More::disks`].
+    /// Returns whether the cluster has disks at explicitly given paths, from [`More::disks`].
     pub fn has_named_disks(&self) -> bool {
         !self.common.layout.named.is_empty()
     }
 
-    /// Returns a human-readable line for each named disk that was missing at the start.
+    /// Returns a human-readable line for each disk with an explicitly given path (a named disk) that was
+    /// missing at startup.
     pub fn missing_disks(&self) -> Vec<String> {
         let line = |named: &NamedDisk| match &named.state {
             NamedDiskState::Missing(why) => {
@@ -455,7 +456,8 @@ impl Cluster {
     pub fn stop(self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             self.save_for_next_start().await;
-            // Report first, because the registry may lose its majority as soon as the first host stops.
+            // Report the disks' last changes before stopping any host, because the registry may lose its
+            // majority as soon as the first host stops.
             join_all(self.hosts.iter().flatten().map(RunningHost::report_last_changes)).await;
             self.stop.cancel();
             let others_go_on = is_grown(self.data());

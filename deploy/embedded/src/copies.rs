@@ -17,7 +17,7 @@ const FOLDER: &str = "copies";
 /// Maximum file size. It exceeds a `cluster.toml` with the maximum number of disks and the longest paths.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// A file that has copies.
+/// A top-level file of the data directory, of which each host keeps a backup copy.
 #[derive(Clone, Copy)]
 pub(crate) struct BackedUpFile {
     pub name: &'static str,
@@ -28,8 +28,8 @@ const FORMAT: BackedUpFile =
     BackedUpFile { name: "FORMAT", is_whole: |bytes| !eggs_daemon::directory::is_damaged_format(bytes) };
 const MANIFEST: BackedUpFile =
     BackedUpFile { name: manifest::FILE, is_whole: |bytes| !Manifest::is_damaged(bytes) };
-/// All files that have copies. `FORMAT` is written last, because it identifies the cluster that the others
-/// belong to.
+/// All files that have backup copies. `FORMAT` is written last, because it identifies the cluster that the
+/// other files belong to.
 const ALL: [BackedUpFile; 5] = [
     BackedUpFile { name: "secret.closed", is_whole: |_| true },
     BackedUpFile { name: "secret.upgraded", is_whole: |_| true },
@@ -70,14 +70,15 @@ impl BackedUpFile {
     }
 }
 
-/// The files at the top that are missing or damaged, with the contents of their copies.
+/// Returns the top-level files of the data directory that are missing or damaged, each with the contents of
+/// its backup copies.
 pub(crate) fn lost(data: &Path) -> Vec<(BackedUpFile, Vec<u8>)> {
     let folders = folders(data);
     let lost = ALL.into_iter().filter(|file| file.is_lost(data));
     lost.filter_map(|file| Some((file, file.most_common(&folders)?))).collect()
 }
 
-/// Reads the `cluster.toml` at the top, or its copy if that file is lost.
+/// Reads the data directory's top-level `cluster.toml`, or its backup copy if that file is lost.
 pub(crate) fn manifest(data: &Path) -> Option<Manifest> {
     let copy = || MANIFEST.is_lost(data).then(|| MANIFEST.most_common(&folders(data))).flatten();
     match copy() {
@@ -86,7 +87,8 @@ pub(crate) fn manifest(data: &Path) -> Option<Manifest> {
     }
 }
 
-/// Updates the copies on all hosts. A host that is out of space does not prevent the cluster from running.
+/// Updates every host's backup copies of the data directory's top-level files. A host that is out of space
+/// does not prevent the cluster from running.
 pub(crate) fn refresh(layout: &ClusterLayout) {
     if layout.hosts == 1 {
         return;
@@ -109,13 +111,13 @@ fn refresh_host(host: &Path, files: &[(BackedUpFile, Vec<u8>)]) -> io::Result<()
     stale.try_for_each(|(file, bytes)| file.write(&folder, bytes))
 }
 
-/// Removes the copies of a cluster that was in this directory before.
+/// Removes the backup copies of top-level files that an earlier cluster left in this directory.
 pub(crate) fn remove(data: &Path) -> io::Result<()> {
     let folders = ClusterLayout::host_folders(data).map(|host| host.join(FOLDER));
     folders.filter(|folder| folder.exists()).try_for_each(fs::remove_dir_all)
 }
 
-/// Returns the folders whose copies belong to this directory's cluster.
+/// Returns the folders whose backup copies of top-level files belong to this directory's cluster.
 fn folders(data: &Path) -> Vec<PathBuf> {
     let all = ClusterLayout::host_folders(data).map(|host| host.join(FOLDER)).collect::<Vec<_>>();
     let Some(format) = FORMAT.read(data).or_else(|| FORMAT.most_common(&all)) else { return Vec::new() };

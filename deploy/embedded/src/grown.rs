@@ -1,8 +1,8 @@
 //! `grown.toml`: the state that a single-process cluster saves once other hosts have joined it.
 //!
-//! The process is then one host among several. It must restart at an address that the others can reach, and
-//! find them even if its own registry no longer has a replica. This cannot be stored in `cluster.toml`,
-//! because released versions refuse unknown keys there.
+//! The process is then one host among several. It must restart at an address that the other hosts can reach,
+//! and find them even if its own registry no longer has a replica. This state cannot be stored in
+//! `cluster.toml`, because released versions refuse unknown keys there.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write as _};
@@ -71,7 +71,8 @@ impl Grown {
         let mut stored = None;
         loop {
             let stores = shuckle.known_stores().await;
-            // A registry without a replica knows nothing until it has reached the others.
+            // Ignore an empty list. A registry without a replica knows no hosts until it has reached the
+            // other registries.
             if !stores.is_empty() {
                 self.others = others(&stores);
             }

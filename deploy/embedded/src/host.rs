@@ -44,7 +44,7 @@ pub(crate) struct HostServicesConfig {
 pub(crate) struct RunningHost {
     name: String,
     tasks: JoinSet<Result<(), StartError>>,
-    /// Tells the services to hand over and end.
+    /// Tells the services to hand over their leadership and stop.
     stop: CancellationToken,
     /// Closes the port.
     close: CancellationToken,
@@ -189,8 +189,8 @@ impl RunningHost {
         self.shard.store().handle().unchecked()
     }
 
-    /// Raises the shards that it leads to the level of the cluster, without waiting for the next map. Returns
-    /// the shards whose replicas here are still below that level.
+    /// Raises the shards that this host leads to the cluster's feature level, without waiting for the next
+    /// cluster map. Returns the shards whose replicas on this host are still below that level.
     pub async fn raise_levels(&self) -> BTreeSet<ShardId> {
         self.shard.raise_levels().await;
         self.shard.shards_below_level().await
@@ -198,7 +198,8 @@ impl RunningHost {
 
     /// Returns how many of the host's disks are healthy, or have been since it started.
     pub fn disks(&self) -> usize {
-        // Disks that wait to be taken over are opened and registered together, or refused.
+        // Disks that a restored cluster has yet to take over are all opened and registered together, or all
+        // refused, so count them as one.
         if self.blockd.is_waiting() {
             return 1;
         }
@@ -240,7 +241,7 @@ impl RunningHost {
             self.stop.cancel();
             while self.tasks.join_next().await.is_some() {}
         } else {
-            // All hosts are stopping, so skip the handover.
+            // All hosts are stopping, so skip the handover of leadership.
             self.tasks.shutdown().await;
         }
         self.close.cancel();

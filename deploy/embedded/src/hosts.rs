@@ -14,7 +14,7 @@ use crate::grown::Grown;
 use crate::host::{HostServicesConfig, RunningHost};
 use crate::layout::ClusterLayout;
 
-/// The rate at which snapshots are sent to replicas that are new or far behind.
+/// The rate at which consensus snapshots are sent to replicas that are new or far behind.
 const SNAPSHOT_BYTES_PER_SECOND: u64 = 64 << 20;
 
 #[derive(Debug, Clone)]
@@ -75,8 +75,9 @@ impl Hosts {
         Ok(running)
     }
 
-    /// Returns whether a new cluster is closed by default. That is the case if only programs on this machine
-    /// can reach it, and the kernel can identify which of them belong to the user running the cluster.
+    /// Returns whether a new cluster is closed (requires logins) by default. That is the case if only
+    /// programs on this machine can reach the cluster, and the kernel can identify which of them belong to
+    /// the user running it.
     fn founds_closed(&self) -> bool {
         let is_local = self.addresses.iter().all(|address| is_loopback(address.ip()));
         let is_closed = is_local && peer_user::is_known();
@@ -95,8 +96,8 @@ impl Hosts {
             peers: if founds { Vec::new() } else { self.shuckles() },
             // A restored cluster has one host, whatever number it was created with.
             replicas: if self.layout.is_restored { 0 } else { self.layout.hosts },
-            // If all hosts are in this process, an unresponsive one has stopped. It may come back on another
-            // port.
+            // If all hosts are in this process, do not wait for an unresponsive one, because it has stopped
+            // and may come back on another port.
             patience: if self.others.is_empty() { Duration::ZERO } else { eggs_shuckle::Config::PATIENCE },
             closed: founds && (self.more.closed || self.founds_closed()),
             ..self.parts(host).shuckle()

@@ -42,7 +42,7 @@ pub enum LastHostError {
     Consensus { path: PathBuf, error: ConsensusError },
 }
 
-/// The stores of a host, locked.
+/// The metadata stores of a surviving host, with their data directories locked.
 #[derive(Debug)]
 pub struct LastHost {
     stores: Vec<SurvivingStore>,
@@ -69,12 +69,12 @@ impl SurvivingStore {
     }
 }
 
-/// The outcome for the host's groups if some hosts are lost.
+/// The outcome for this host's replicated groups if some other hosts are lost.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Fates {
     /// The number of groups that still have a majority.
     pub live: usize,
-    /// The number of groups that only this host still has.
+    /// The number of replicated groups that survive only on this host.
     pub alone: usize,
     /// The number of groups without a majority that also survive on the hosts in `others`.
     pub elsewhere: usize,
@@ -121,12 +121,14 @@ impl LastHost {
         Ok(LastHost { stores, known: known.into_iter().map(|info| (StoreId(info.id), info)).collect() })
     }
 
-    /// Returns the name of a store's host, or the store's ID if this host has no registry.
+    /// Returns the name of the host of a metadata store, or the store's ID if the surviving host has no
+    /// registry data.
     fn name(&self, store: StoreId) -> String {
         self.known.get(&store).map_or_else(|| store.to_string(), |known| known.host.clone())
     }
 
-    /// Returns the number of this host's groups in which each host has a vote. This host's key is `None`.
+    /// Returns, for each host, the number of this host's replicated groups in which it has a vote. This
+    /// host's own map key is `None`.
     pub fn votes(&self) -> BTreeMap<Option<String>, usize> {
         let mut votes = BTreeMap::new();
         for store in &self.stores {
@@ -193,8 +195,8 @@ impl LastHost {
         fates
     }
 
-    /// Durably reconfigures the groups that only this host has to continue without the lost hosts. If this
-    /// fails midway, it can be called again.
+    /// Durably reconfigures the replicated groups that survive only on this host, so that they continue
+    /// without the lost hosts. If this fails midway, it can be called again.
     ///
     /// # Errors
     /// Fails if something cannot be written.
@@ -208,8 +210,8 @@ impl LastHost {
     }
 }
 
-/// Returns the first command for a recovered group, which skips IDs. Others may know IDs that the group
-/// issued but has lost.
+/// Returns the first command for a recovered replicated group, which skips a range of IDs. Other parts of the
+/// cluster may know IDs that the group issued but has since lost.
 fn first_command(group: GroupId) -> Option<Bytes> {
     if group == GroupId::SHUCKLE { Some(eggs_shuckle_core::skip_command(0)) } else { skip_command(group, 0) }
 }

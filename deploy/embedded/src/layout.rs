@@ -17,7 +17,7 @@ use crate::manifest::{Manifest, NamedRow};
 use crate::named::{NamedDisk, NamedDiskState};
 use crate::survey::survey;
 
-/// The parts of a host that hold replicas.
+/// The names of a host's metadata stores: the registry, the shards and the coordinator.
 pub(crate) const PARTS: [&str; 3] = ["shuckle", "shard", "crossdir"];
 
 /// The hosts and disks that make up a cluster.
@@ -26,7 +26,8 @@ pub(crate) struct ClusterLayout {
     pub data: PathBuf,
     pub hosts: u32,
     pub disks: usize,
-    /// The named disks, by number. All other disks are in the default folders.
+    /// The disks with explicitly given paths (named disks), by disk number. All other disks are in the
+    /// default folders.
     pub named: BTreeMap<usize, NamedDisk>,
     /// The number of disks that the cluster had before this start.
     previous_disks: usize,
@@ -41,7 +42,8 @@ pub(crate) struct ClusterLayout {
 }
 
 impl ClusterLayout {
-    /// Creates the layout of a directory whose cluster was never completed. The layout has no disks yet.
+    /// Creates the layout for a directory in which the creation of a cluster was never completed. The layout
+    /// has no disks yet.
     pub fn new(data: &Path, hosts: u32) -> ClusterLayout {
         ClusterLayout {
             data: data.to_owned(),
@@ -162,8 +164,8 @@ impl ClusterLayout {
         self.named.get(&n).is_some_and(|named| named.state == NamedDiskState::Retired)
     }
 
-    /// Drops the default disk folders that a restore without disks has planned, unless one of them was
-    /// already created. Named disks then take their place, as in a new cluster.
+    /// Drops the default disk folders that were planned by a restore without disks, unless one of them was
+    /// already created. Disks with explicitly given paths then take their place, as in a new cluster.
     pub fn drop_unmade_folders(&mut self) {
         let is_unmade = |n| self.is_free(n) && is_vacant(&self.place(n));
         if self.is_restored && self.named.is_empty() && (0..self.disks).all(is_unmade) {
@@ -173,7 +175,7 @@ impl ClusterLayout {
         }
     }
 
-    /// Default folders without a disk.
+    /// Returns the numbers of the disk slots whose default folder is empty or missing.
     pub fn vacant(&self) -> Vec<usize> {
         (0..self.disks).filter(|n| !self.named.contains_key(n) && is_vacant(&self.place(*n))).collect()
     }
@@ -201,12 +203,13 @@ impl ClusterLayout {
         let unneeded = self.named.iter().filter(|(_, named)| !is_needed(named.id.0));
         let (numbers, places): (Vec<usize>, Vec<PathBuf>) =
             unneeded.map(|(&n, named)| (n, named.path.clone())).unzip();
-        // A disk that was just created is not in the map yet.
+        // Check that the path really has no disk, because a disk that was just created is not in the cluster
+        // map yet.
         let left = numbers.into_iter().zip(survey(&places)).filter(|(_, site)| site.disk().is_none());
         let mut free: BTreeSet<usize> = left.map(|(n, _)| n).collect();
         let paths: Vec<String> = (0..self.disks).map(|n| self.place(n).display().to_string()).collect();
-        // If a missing disk had a different path, its slot is unknown, so no default folder can be treated as
-        // free.
+        // If a missing disk's path matches no slot of this layout, its slot is unknown, so no default folder
+        // can be treated as free.
         if map.listening || missed.iter().any(|missed| !paths.iter().any(|path| path == missed)) {
             return free;
         }
@@ -214,8 +217,8 @@ impl ClusterLayout {
         free
     }
 
-    /// Refuses stores that are missing or belong to another cluster. This runs before any store is opened,
-    /// because opening modifies them. A minority of a replicated store's copies may be missing, because they
+    /// Refuses metadata stores that are missing or belong to another cluster. This runs before any store is
+    /// opened, because opening modifies them. A minority of a store's replicas may be missing, because they
     /// are rebuilt from the other replicas.
     pub fn check(&self, cluster: Option<ClusterId>) -> Result<(), StartError> {
         for part in PARTS {

@@ -14,7 +14,7 @@ use crate::survey::for_each_path_concurrently;
 /// Maximum number of levels from a disk's folder up to the data directory, allowing for a host folder in
 /// between.
 const LEVELS_MAX: usize = 4;
-/// A file in a named disk, with the path of the data directory.
+/// The name of the file that records the data directory's path on each disk with an explicitly given path.
 const NOTE: &str = "data-directory";
 
 /// Returns the data directory of the cluster with this map, or `None` if it is not a single-process cluster
@@ -26,7 +26,7 @@ pub fn data_of(cluster: ClusterId, map: &pb::ClusterMapReply) -> Option<PathBuf>
     disks.into_iter().find_map(|disk| data_of_disk(Path::new(&disk.path), cluster))
 }
 
-/// The data directory of `cluster`, if the disk at this path is one of its own.
+/// Returns the data directory of `cluster`, if the disk at this path belongs to that cluster.
 pub(crate) fn data_of_disk(disk: &Path, cluster: ClusterId) -> Option<PathBuf> {
     // Another host may have another cluster at the same path.
     eggs_blockd::offline::peek(disk).filter(|peeked| peeked.owner.cluster == cluster)?;

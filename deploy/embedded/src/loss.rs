@@ -18,8 +18,8 @@ use crate::{copies, grown, locate, stores};
 /// The folder in which `eggsctl restore` works until it has finished.
 const RESTORING: &str = "restoring";
 
-/// Refuses a directory whose restore is unfinished, or that lacks the metadata of disks: its own, or the
-/// `given` ones.
+/// Refuses a data directory whose restore is unfinished, or that lacks the metadata for existing disks,
+/// whether these are its own disks or the `given` ones.
 pub(crate) fn check(data: &Path, given: &[PathBuf]) -> Result<(), StartError> {
     if data.join(RESTORING).is_dir() {
         let why = "a restore into this directory has not finished: run the same `eggsctl restore` again, or wait if it is still running";
@@ -49,8 +49,8 @@ pub(crate) fn check(data: &Path, given: &[PathBuf]) -> Result<(), StartError> {
     Err(elsewhere(data, &sites).unwrap_or_else(|| without_metadata(data, &lost, &sites)))
 }
 
-/// Prevents a host without a registry in `data` from founding a cluster that could not use its disks, because
-/// they belong to an earlier one.
+/// Prevents a host without a registry in `data` from founding a cluster that could not use the host's disks,
+/// because they belong to an earlier cluster.
 pub(crate) fn check_founding(data: &Path, disks: &[PathBuf]) -> Result<(), StartError> {
     if data.join("shuckle/FORMAT").exists() {
         return Ok(());
@@ -86,7 +86,8 @@ pub(crate) fn explain(layout: &ClusterLayout, error: StartError) -> StartError {
     if sites.is_empty() {
         return error;
     }
-    // `eggsctl restore` notices a damaged log by itself.
+    // If the log is damaged, do not tell the user to move the store aside, because `eggsctl restore` notices
+    // that damage by itself.
     let left = if eggs_consensus::is_log_damaged(&store) { Vec::new() } else { vec![store] };
     without_metadata(&layout.data, &Lost { what, left }, &sites)
 }
@@ -101,7 +102,8 @@ pub(crate) fn refuse_taken_over(
     let own = sites.iter().filter_map(Site::disk).filter(|disk| disk.owner.cluster == cluster);
     let restores = own.map(|disk| disk.owner.restores).max().unwrap_or(0);
     let is_taken = |disk: &SurveyedDisk| {
-        // The disks of a restored cluster were formatted by an earlier one.
+        // The disks of a restored cluster were formatted by an earlier cluster, so `formatted_by` does not
+        // identify them.
         let was_ours = disk.formatted_by == cluster || layout.is_restored;
         was_ours && disk.owner.cluster != cluster && disk.owner.restores > restores
     };
@@ -119,8 +121,8 @@ pub(crate) fn refuse_taken_over(
     Err(refused(&layout.data, why))
 }
 
-/// Returns the disks that are given, remembered by the directory, or found in its folders, without
-/// duplicates.
+/// Returns the disks that are in `given`, recorded in the data directory's manifest, or found in its default
+/// folders, without duplicates.
 fn disks(data: &Path, given: &[PathBuf]) -> Vec<Site> {
     let mut paths = given.to_vec();
     if let Some(manifest) = copies::manifest(data) {

@@ -13,11 +13,12 @@ pub(crate) const FILE: &str = "cluster.toml";
 const TEXT: &str = "# An EggsFS cluster in one process, made by `eggsctl up`. Its parts are in the directories beside this file.\n";
 /// The default format version of this file, which all releases can read.
 const FORMAT: u32 = 2;
-/// The format version used if the cluster has named disks or was restored.
+/// The format version used if the cluster has disks with explicitly given paths (named disks) or was
+/// restored.
 const FORMAT_NAMED: u32 = 3;
 
-/// Returns the number of disks for a new cluster. A single host has two more than RS(4,2) needs. Several
-/// hosts still have six when one of them is offline.
+/// Returns the number of disks for a new cluster. A single host gets two more disks than RS(4,2) needs.
+/// Several hosts get enough that six disks remain when one host is offline.
 pub(crate) const fn disks_default(hosts: u32) -> usize {
     match hosts {
         1 => 8,
@@ -38,8 +39,8 @@ pub(crate) struct Manifest {
     pub(crate) hosts: u32,
     /// The number of replicas of each replicated group.
     pub(crate) replicas: u32,
-    /// The total number of disks on all hosts. Disks that are not named use the folders `disks/00`,
-    /// `disks/01`, ….
+    /// The total number of disks on all hosts. Disks without an explicitly given path use the folders
+    /// `disks/00`, `disks/01`, ….
     pub(crate) disks: usize,
     /// Empty disk slots whose disk is permanently gone. The next start may create a new disk there.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
@@ -47,11 +48,11 @@ pub(crate) struct Manifest {
     /// Whether `eggsctl restore` created the cluster, in which case it may own disks of an earlier cluster.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) restored: bool,
-    /// The restore was read-only, so the named disks belong to another cluster. Programs before 0.5.0 refuse
-    /// this key.
+    /// Whether the cluster comes from a read-only restore, so that the disks listed by path belong to another
+    /// cluster. Programs before 0.5.0 refuse this key.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) read_only: bool,
-    /// The number of rows that follow, so that a truncated file is detected. Present only in
+    /// The number of disk rows that follow, so that a truncated file is detected. Present only in
     /// [`FORMAT_NAMED`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) named: Option<usize>,
@@ -73,7 +74,7 @@ pub(crate) struct NamedRow {
     pub path: PathBuf,
 }
 
-/// The part of the file that every version has.
+/// The part of `cluster.toml` that every format version has.
 #[derive(Deserialize)]
 struct ManifestVersion {
     format: u32,
@@ -109,7 +110,7 @@ impl Manifest {
         Manifest { free, ..self }
     }
 
-    /// Reads the manifest. Returns `None` if the cluster was never completed.
+    /// Reads the manifest. Returns `None` if the creation of the cluster was never completed.
     pub(crate) fn read(directory: &Path) -> io::Result<Option<Manifest>> {
         let bytes = match fs::read(directory.join(FILE)) {
             Ok(bytes) => bytes,

@@ -22,11 +22,11 @@ pub struct MetadataOnly {
 }
 
 impl MetadataOnly {
-    /// Opens `shuckle`, `shard` and `crossdir` in `folder`, as the host `name`. They must be the only voters
-    /// of their groups.
+    /// Opens the metadata stores `shuckle`, `shard` and `crossdir` in `folder`, as the host `name`. They must
+    /// be the only voters of their replicated groups.
     ///
     /// # Errors
-    /// If the stores cannot be opened, or have no cluster.
+    /// Fails if the stores cannot be opened, or belong to no cluster.
     pub fn start(folder: PathBuf, name: String) -> BoxFuture<'static, Result<MetadataOnly, StartError>> {
         Box::pin(async move {
             let io_error = |error| StartError::Io { path: folder.clone(), error };

@@ -1,5 +1,5 @@
-//! Refuses starts that would harm data: a copy of a cluster with the disks of its original, and metadata that
-//! is older than its disks.
+//! Refuses startups that would harm data: a copy of a cluster that uses its original's disks, and metadata
+//! that is older than its disks.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -20,12 +20,12 @@ use crate::named::Given;
 use crate::survey::{Site, SiteContents, for_each_path_concurrently, resolve};
 use crate::{copies, grown, locate};
 
-/// A log longer than this gets the extra read only if its store clearly stopped before the backup. The
-/// janitor detects the other cases.
+/// A log longer than this is read to check whether it is older than the backup only if its metadata store
+/// clearly stopped before that backup. The janitor detects the other cases.
 const QUICK_LOG_BYTES: u64 = 16 << 20;
 
-/// Prevents a copy of a data directory from using the original's disks. For each such disk in `sites`, a copy
-/// must be in `given`, and the original's slot then counts as empty.
+/// Prevents a copy of a data directory from using the original directory's disks. For each such disk in
+/// `sites`, `given` must contain a copy of that disk, and the slot of the original disk then counts as empty.
 pub(crate) fn leave_original(
     data: &Path,
     cluster: ClusterId,
@@ -47,7 +47,7 @@ pub(crate) fn leave_original(
     Ok(())
 }
 
-/// The other data directory of the same cluster that uses the disk at this place.
+/// Returns the other data directory of the same cluster that uses the disk at `site`, if there is one.
 fn original_of(site: &Site, data: &Path, cluster: ClusterId) -> Option<PathBuf> {
     site.disk()?;
     let other = locate::data_of_disk(&site.real, cluster)?;
@@ -81,7 +81,8 @@ pub(crate) fn refuse_older(layout: &ClusterLayout, cluster: ClusterId) -> Result
     let newest = manifests
         .filter(|manifest| manifest.cluster_id[..] == cluster.0[..])
         .max_by_key(|manifest| manifest.cut);
-    // Other hosts may have what this one lacks.
+    // Skip the check if other hosts have joined the cluster, because they may have the changes that this host
+    // lacks.
     let Some(newest) = newest.filter(|_| !grown::is_grown(&layout.data)) else { return Ok(()) };
     let hosts = (0..layout.hosts).map(|host| layout.folder(host)).collect::<Vec<_>>();
     if !lacks(&hosts, &newest, |store| may_be_older(store, Time(newest.cut))) {
@@ -96,8 +97,8 @@ pub(crate) fn refuse_older(layout: &ClusterLayout, cluster: ClusterId) -> Result
     Err(refused(&layout.data, why))
 }
 
-/// Whether the stopped stores of these hosts lack entries that a backup of their cluster has. False if one
-/// cannot be read.
+/// Returns whether the stopped metadata stores of these hosts lack log entries that a backup of their cluster
+/// contains. Returns false if a store cannot be read.
 pub fn is_older_than(hosts: &[PathBuf], backup: &pb::BackupManifest) -> bool {
     lacks(hosts, backup, |_| true)
 }
@@ -123,7 +124,7 @@ fn may_be_older(store: &Path, cut: Time) -> bool {
         .is_none_or(|last| last < cut && (log_bytes <= QUICK_LOG_BYTES || cut.since(last) > STEP_MAX))
 }
 
-/// Term and index of the last entry of each group, in any of the stores.
+/// Returns the term and index of each replicated group's last log entry in any of these metadata stores.
 fn log_ends(
     stores: &[PathBuf],
     name: &'static str,

@@ -51,7 +51,7 @@ impl FromStr for DiskPath {
     }
 }
 
-/// Formats the path in the syntax that is parsed.
+/// Formats the disk's path and class in the syntax that parsing accepts.
 impl fmt::Display for DiskPath {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.storage_class {
@@ -62,7 +62,7 @@ impl fmt::Display for DiskPath {
     }
 }
 
-/// The slot of a named disk.
+/// The layout's record (slot) of a disk whose path was given with `--disk`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NamedDisk {
     pub path: PathBuf,
@@ -79,8 +79,8 @@ pub(crate) enum NamedDiskState {
     Present,
     /// The disk is created by this start.
     New,
-    /// The disk belongs to another cluster. This cluster was restored, and takes the disk over if its backup
-    /// lists it.
+    /// The disk belongs to another cluster. This cluster was restored from a backup, and takes the disk over
+    /// if that backup lists it.
     Foreign,
     /// The disk counts as lost until it returns. The string tells the user why, and what to do.
     Missing(String),
@@ -114,7 +114,8 @@ pub(crate) struct Given {
     pub class: Option<u8>,
 }
 
-/// Fits the disks that were given into a layout. It reads and changes no files.
+/// Assigns the disks given with `--disk` to the slots of a cluster layout, without reading or changing any
+/// files.
 pub(crate) struct Naming<'a> {
     pub layout: &'a mut ClusterLayout,
     /// The contents of each disk slot of the layout.
@@ -158,8 +159,8 @@ impl Naming<'_> {
         Some(disk.owner.cluster) == self.cluster
     }
 
-    /// Follows disks that were mounted in each other's places. One that was displaced and is missing gets the
-    /// place that became empty.
+    /// Updates the slots of disks that were mounted at each other's paths. A disk that was displaced and is
+    /// missing gets the path that became empty.
     fn follow_swaps(&mut self) {
         let numbers = self.layout.named.keys().copied().collect::<Vec<_>>();
         for &n in &numbers {
@@ -183,7 +184,8 @@ impl Naming<'_> {
             return Err(is_copy(site, original));
         }
         let by_id = self.layout.named.iter().find(|(_, named)| named.id == disk.id).map(|(&n, _)| n);
-        // The ids of the default folders are not recorded.
+        // The IDs of disks in default folders are not recorded, so recognise such a disk by its failure
+        // domain.
         let was_here = |n: &usize| {
             let is_left =
                 !self.layout.named.contains_key(n) && matches!(self.sites[*n].found, SiteContents::Vacant);
@@ -196,7 +198,8 @@ impl Naming<'_> {
         Ok(())
     }
 
-    /// Determines the new state of a named slot. `again` is set if its path was also given for this start.
+    /// Determines the new state of slot `n`, which belongs to a disk named with `--disk`. `again` is set if
+    /// the slot's path was also given for this start.
     fn judge(&self, n: usize, again: Option<&Given>) -> NamedDisk {
         let named = &self.layout.named[&n];
         let site = &self.sites[n];
@@ -326,7 +329,8 @@ fn is_copy(site: &Site, original: &Site) -> StartError {
     refused(&site.path, why)
 }
 
-/// Rejects a disk of another `cluster`. The advice names all of that cluster's disks among `sites`.
+/// Builds the error for a disk that belongs to another `cluster`. The advice in the message names all of that
+/// cluster's disks among `sites`.
 pub(crate) fn is_foreign<'a>(
     path: &Path,
     cluster: ClusterId,

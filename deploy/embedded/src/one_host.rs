@@ -93,7 +93,7 @@ impl HostSettings {
         let cluster = match shuckle.cluster() {
             Some(cluster) => cluster,
             None => {
-                // The port stays open while the registry starts again.
+                // Duplicate the listener, so that the port stays open while the registry restarts.
                 let same_port = TcpListener::from_std(listener.as_fd().try_clone_to_owned()?.into())?;
                 let Some(cluster) = find_cluster(shuckle, &parts, same_port, &stop).await? else {
                     return Ok(());

@@ -55,7 +55,7 @@ impl ClusterLayout {
         Ok(layout)
     }
 
-    /// Applies `--disks`.
+    /// Sets the number of default disk folders from the `--disks` option.
     fn count_folders(&mut self, asked: Option<usize>) -> Result<(), StartError> {
         let held = self.disks;
         self.disks = asked.unwrap_or(if held == 0 { disks_default(self.hosts) } else { held });
@@ -98,7 +98,7 @@ impl ClusterLayout {
         self.named.values().any(|named| named.state == NamedDiskState::Foreign)
     }
 
-    /// Refuses a disk of another cluster that the backup of this one did not list.
+    /// Refuses a disk of another cluster, unless the backup from which this cluster was restored lists it.
     pub fn refuse_unlisted(&self, map: &pb::ClusterMapReply) -> Result<(), StartError> {
         let is_listed = |named: &NamedDisk| map.block_services.iter().any(|disk| disk.id == named.id.0);
         let unlisted =
@@ -110,7 +110,7 @@ impl ClusterLayout {
         refusal.map_or(Ok(()), Err)
     }
 
-    /// Records the location of the data directory on each named disk.
+    /// Records the location of the data directory on each disk that was named with `--disk`.
     pub fn leave_notes(&self) {
         if self.is_read_only {
             return;

@@ -97,8 +97,8 @@ impl Running {
         }
     }
 
-    /// Whether another process has the directory open without a pid file: a cluster that is starting or
-    /// stopping, or another program. Returns its id, if it left one.
+    /// Checks whether another process has the directory open without a pid file: a cluster that is starting
+    /// or stopping, or another program. Returns the process ID, if that process recorded one.
     fn unnamed(data: &Path) -> io::Result<Option<String>> {
         let mut file = match File::open(data.join("LOCK")) {
             Ok(file) => file,

@@ -67,8 +67,8 @@ impl ReadinessChecker {
                 Some(why) if was_ready => tracing::warn!(host, %why, "/readyz fails"),
                 _ => {}
             }
-            // An unready host always fetches a full map. It is waiting for the timestamp of the shards'
-            // counts, which does not change a map's version.
+            // An unready host always fetches a full cluster map, because it is waiting for a newer timestamp
+            // on the shards' counts, and that timestamp does not change the map's version.
             known = map.filter(|_| obstacle.is_none());
             tokio::time::sleep(if obstacle.is_none() { WHILE_READY } else { WHILE_UNREADY }).await;
         }

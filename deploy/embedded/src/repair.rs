@@ -51,7 +51,8 @@ fn refuse_new_secret(path: &Path, copy: &[u8]) -> Result<(), StartError> {
     let mut found = Vec::new();
     let is_read =
         File::open(path).and_then(|file| file.take(SECRET_BYTES_MAX).read_to_end(&mut found)).is_ok();
-    // A crash leaves zeros. The case of the digits says whether the cluster is closed.
+    // Ignore zero bytes, which a crash can leave. Also ignore the case of the hex digits, which only says
+    // whether the cluster is closed.
     let mut bytes = found.iter().enumerate().filter(|(_, byte)| **byte != 0);
     if !is_read || bytes.all(|(at, byte)| copy.get(at).is_some_and(|old| old.eq_ignore_ascii_case(byte))) {
         return Ok(());
@@ -60,8 +61,8 @@ fn refuse_new_secret(path: &Path, copy: &[u8]) -> Result<(), StartError> {
     Err(refused(path, why))
 }
 
-/// Returns the stores' cluster ID if the top-level `FORMAT` file is missing. The ID is all that is needed to
-/// recreate that file.
+/// Returns the cluster ID recorded in the metadata stores, if the top-level `FORMAT` file is missing. The ID
+/// is all that is needed to recreate that file.
 fn missing_label(layout: &ClusterLayout) -> Result<Option<ClusterId>, StartError> {
     let of_host = |host| DataDirectory::peek(&layout.folder(host).join("shuckle"), "shuckle").ok().flatten();
     match DataDirectory::peek(&layout.data, "embedded").map_err(|error| error.problem) {
@@ -74,8 +75,8 @@ fn missing_label(layout: &ClusterLayout) -> Result<Option<ClusterId>, StartError
     }
 }
 
-/// Moves a store aside to make way for a new one, which is rebuilt from the other hosts. A log that has lost
-/// its ID must never vote again (DA-6).
+/// Moves a metadata store's directory aside to make way for a new one, which is rebuilt from the other hosts.
+/// A replica whose log has lost its ID must never vote again (DA-6).
 fn put_aside(store: &Path) -> Result<(), StartError> {
     let name = |n: u32| store.with_extension(format!("damaged-{n}"));
     let aside: PathBuf = (1..=u32::MAX).map(name).find(|aside| !aside.exists()).unwrap_or_else(|| name(0));

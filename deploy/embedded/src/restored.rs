@@ -40,7 +40,8 @@ fn write(mut layout: ClusterLayout, cluster: ClusterId, disks: &[PathBuf]) -> Re
     let mut others = Vec::new();
     for site in survey(&disks.iter().map(|disk| absolute(disk)).collect::<Vec<_>>()) {
         let disk = site.disk().ok_or_else(|| refused(&site.path, "it is not an EggsFS disk"))?;
-        // A disk in a default folder keeps its number. The next start treats gaps like any other lost disk.
+        // A disk in a default folder keeps its number. The next start treats each gap in the numbering as a
+        // lost disk.
         match folders.iter().position(|folder| *folder == site.real) {
             Some(n) => layout.disks = layout.disks.max(n + 1),
             None => {
@@ -66,8 +67,8 @@ fn write(mut layout: ClusterLayout, cluster: ClusterId, disks: &[PathBuf]) -> Re
     Ok(eggs_daemon::directory::label(&data, "embedded", cluster)?)
 }
 
-/// Gives each disk the number with which it was formatted, if it has one and that is unused. Otherwise a
-/// survivor would get the name of a dead disk, which the cluster still lists.
+/// Gives each disk the number with which it was formatted, if it has one and that number is unused. Otherwise
+/// a surviving disk would get the name of a dead disk that the cluster still lists.
 fn add_named(layout: &mut ClusterLayout, mut disks: Vec<(Option<usize>, NamedDisk)>) {
     disks.sort_by_key(|(number, _)| *number);
     let mut unnumbered = Vec::new();
@@ -76,7 +77,8 @@ fn add_named(layout: &mut ClusterLayout, mut disks: Vec<(Option<usize>, NamedDis
             unnumbered.push(named);
             continue;
         };
-        // Fill gaps with retired entries, because a number without a row would mean a default folder.
+        // Fill gaps in the numbering with retired entries, because a disk number without a manifest row would
+        // mean a default folder.
         for gap in layout.disks..number {
             let retired = NamedDisk {
                 path: layout.place(gap),

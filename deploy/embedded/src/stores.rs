@@ -1,4 +1,4 @@
-//! Finds the stores of a cluster that are lost, without opening any.
+//! Finds the lost metadata stores of a cluster, without opening any store.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -8,13 +8,14 @@ use eggs_daemon::directory::Problem;
 
 use crate::layout::{ClusterLayout, PARTS};
 
-/// A part of the metadata that has no majority of its stores.
+/// A metadata service (registry, shards or coordinator) that no longer has a majority of its replicas'
+/// stores.
 #[derive(Debug)]
 pub(crate) struct Lost {
     /// A human-readable description of what is lost.
     pub what: String,
-    /// The part's remaining stores. `eggsctl restore` refuses a directory in which every part has a store
-    /// that looks intact.
+    /// The remaining stores of the metadata service. `eggsctl restore` refuses a directory in which every
+    /// service has a store that looks intact.
     pub left: Vec<PathBuf>,
 }
 
@@ -32,7 +33,7 @@ pub(crate) fn lost(layout: &ClusterLayout) -> Option<Lost> {
     })
 }
 
-/// Returns the stores that have a log but no `FORMAT` file identifying its owner.
+/// Returns the metadata stores that have a log, but no `FORMAT` file identifying the log's owner.
 pub(crate) fn unlabelled(layout: &ClusterLayout) -> Vec<PathBuf> {
     let all = (0..layout.hosts).flat_map(|host| PARTS.map(|part| (layout.folder(host).join(part), part)));
     all.filter(|(path, part)| {

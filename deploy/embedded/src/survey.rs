@@ -12,7 +12,7 @@ use eggs_blockd::store::{Contents, SEGMENTS, inspect};
 use eggs_proto::{BlockServiceId, ClusterId};
 use rustix::fs::Access;
 
-/// A path, and what is there.
+/// A possible disk location: its path, and what was found there.
 #[derive(Debug, Clone)]
 pub(crate) struct Site {
     pub path: PathBuf,
@@ -37,7 +37,7 @@ pub(crate) enum SiteContents {
 pub(crate) struct SurveyedDisk {
     pub id: BlockServiceId,
     pub class: u8,
-    /// The failure domain that it was formatted in.
+    /// The failure domain that the disk was given when it was formatted.
     pub domain: String,
     pub formatted_by: ClusterId,
     pub owner: DiskOwner,
@@ -105,8 +105,8 @@ pub(crate) fn for_each_path_concurrently<T: Send + 'static>(
         let (sender, result) = mpsc::channel();
         let path = path.clone();
         let work = work.clone();
-        // A thread that cannot be started drops its sender, and so gives `None`. One that hangs cannot be
-        // joined.
+        // A thread that cannot be started drops its sender, so its result is `None`. The threads are not
+        // joined, because one may hang.
         let _ = std::thread::Builder::new().name("survey".to_owned()).spawn(move || {
             let _ = sender.send(work(&path));
         });

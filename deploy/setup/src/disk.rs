@@ -150,7 +150,7 @@ pub struct DiskChange {
     new: Vec<Disk>,
     /// The disk that is being replaced.
     old: Option<pb::BlockServiceInfo>,
-    /// Whether a restart waits until this host may stop.
+    /// Whether restarting the disk service waits until this host can be stopped safely.
     is_careful: bool,
 }
 
@@ -219,8 +219,8 @@ impl Setup<'_> {
 
     /// Prepares a change that replaces a disk. `old` is an ID or a folder. If `new` is `None`, the new disk
     /// is expected to be mounted in the old one's place. If `is_careful` is set, this refuses to write off a
-    /// disk that is merely unresponsive, or one of several that are down, and restarts only when this host
-    /// may stop.
+    /// disk that is merely unresponsive, or one of several that are down, and restarts the disk service only
+    /// when this host can be stopped safely.
     ///
     /// # Errors
     /// Fails if the old disk is on another host, or is still working at the new disk's path.
@@ -229,8 +229,8 @@ impl Setup<'_> {
         let whole = heard_map(&change.client).await?;
         let mut map = whole.clone();
         map.block_services.retain(|info| is_on(info, &change.host));
-        // After an interrupted replacement, the new disk is registered with the same folder, so prefer the
-        // lost one.
+        // After an interrupted replacement, the new disk is registered with the same folder as the old one,
+        // so prefer the disk that is lost.
         let lost = map
             .block_services
             .iter()
@@ -282,7 +282,7 @@ impl Setup<'_> {
             is_ours && change.new.iter().any(|disk| disk.is_at(&info.path))
         };
         let new = map.block_services.into_iter().filter(is_new).collect::<Vec<_>>();
-        // The old disk may have come back at its path.
+        // Do not remove the old disk if it has come back at its path.
         let Some(old) = change.old.take().filter(|old| new.iter().all(|new| new.id != old.id)) else {
             return Ok(new);
         };

@@ -1,5 +1,5 @@
 //! Rejects disks that belong to another cluster, before a service is set up with them. The usual cause is a
-//! reinstalled system, so the message has the command that restores their cluster.
+//! reinstalled system, so the error message includes the command that restores the disks' cluster.
 
 use std::path::Path;
 

@@ -41,7 +41,7 @@ pub struct Joined {
     pub name: String,
     /// The address of the host's registry.
     pub address: String,
-    /// The cluster serves files once this many more hosts have joined.
+    /// The number of hosts that must still join before the cluster serves files.
     pub hosts_missing: usize,
     /// The number of writable disks on all hosts.
     pub disks: usize,
@@ -52,7 +52,7 @@ pub struct Joined {
     pub login: Option<String>,
 }
 
-/// The settings of all services of a host. The first one has the registry.
+/// The settings of all services of a host. The first service is the one that runs the registry.
 struct Services {
     name: String,
     address: String,
@@ -70,7 +70,8 @@ impl Host {
         let wrong = |_| Error::Refused(format!("{host}: expected a name or an address without a port"));
         let address =
             advertised_address(&format!("{host}:{}", HostService::Shuckle.port())).map_err(wrong)?;
-        // A host that is not the first of its list never founds a cluster.
+        // Put this host's address last, because a host that is not first in its list of peers never founds a
+        // cluster.
         let peers =
             others.iter().filter(|other| **other != address).chain([&address]).cloned().collect::<Vec<_>>();
         let services: &[HostService] =
@@ -248,7 +249,7 @@ impl Setup<'_> {
         }
         Plan::of(&services.all, &host.disks)?.apply(true)?;
         let joined = self.started(&client, host, services).await?;
-        // Disks that have moved into this machine are served again.
+        // Determine the lost disks again, because any that were moved into this machine are now being served.
         let lost = lost(&heard_map(&client).await?);
         if !lost.is_empty() {
             self.empty(&client, &lost, false).await?;
@@ -282,13 +283,15 @@ impl Setup<'_> {
             if had_secret {
                 return Err(refusal);
             }
-            // A restore would mistake this secret for the secret of the disks' cluster.
+            // Discard the secret just obtained, because a restore would mistake it for the secret of the
+            // cluster that the disks belong to.
             secret::discard()?;
             return Err(Error::Refused(format!(
                 "the invitation has been used and is no longer valid, but setup failed: {refusal}"
             )));
         }
-        // Hosts may have joined since the invitation was made.
+        // Add the registries from the cluster map, because hosts may have joined since the invitation was
+        // made.
         let registries = map
             .stores
             .iter()
@@ -302,7 +305,8 @@ impl Setup<'_> {
         Ok((host.services(&others)?, client, map))
     }
 
-    /// Waits until the cluster knows all of this host, and serves if it has enough hosts.
+    /// Waits until this host's metadata services and disks have registered and, if the cluster has enough
+    /// hosts, until the cluster is serving.
     async fn started(
         &mut self,
         client: &Client,
@@ -364,11 +368,13 @@ pub fn readdress_command(unreachable: &[String]) -> Option<String> {
     ))
 }
 
-/// Puts the new address of this host into this user's login, if that is for this cluster and lacks it.
+/// Adds this host's new address to this user's login, if the login is for this cluster and lacks that
+/// address.
 fn readdress_login(client: &Client, old: Option<&str>, new: &str) -> Result {
     let (Some(file), Ok(Some(mut login))) = (Login::file(), Login::find()) else { return Ok(()) };
     let is_ours = client.trust().is_some_and(|trust| trust.authority() == login.authority);
-    // The file may belong to another user when run under sudo, and that user could not read its replacement.
+    // Update the login file only if root owns it. Under sudo it may belong to another user, who could not
+    // read its replacement.
     let is_roots = file.symlink_metadata().is_ok_and(|file| file.is_file() && file.uid() == 0);
     if is_ours && is_roots && !login.addresses.iter().any(|address| address == new) {
         login.addresses.retain(|address| Some(address.as_str()) != old);

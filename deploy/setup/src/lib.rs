@@ -66,7 +66,7 @@ impl<'a> Setup<'a> {
         self.timeout.min(Duration::from_secs(120))
     }
 
-    /// Waits until `missing` finds nothing in the cluster's map, and returns that.
+    /// Waits until `missing` reports nothing missing from the cluster map, and returns that map.
     async fn until(
         &mut self,
         client: &eggs_client::Client,

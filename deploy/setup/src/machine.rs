@@ -104,7 +104,7 @@ pub(crate) fn cluster() -> Option<eggs_proto::ClusterId> {
     eggs_daemon::DataDirectory::peek(&Path::new(STATE).join("shuckle"), "shuckle").ok()?
 }
 
-/// Refuses to join the cluster `joined` with the metadata of another one.
+/// Refuses to join the cluster `joined` if this host has the metadata of another cluster.
 pub(crate) fn check_cluster(joined: eggs_proto::ClusterId) -> Result {
     match cluster() {
         Some(own) if own != joined => Err(Error::Refused(format!(
@@ -145,8 +145,8 @@ fn only_address() -> Option<IpAddr> {
 /// Returns the address at which others reach this machine. That is `name` if it resolves to one of the
 /// machine's addresses, and otherwise the local address on the route to one of `others`.
 pub(crate) fn address(name: &str, others: &[String]) -> Result<String> {
-    // No packets are sent. If `others` is empty, an address reserved for documentation selects the default
-    // route.
+    // Connecting a UDP socket sends no packets. If `others` is empty, an address reserved for documentation
+    // is used to select the default route.
     let own = |other: &str| {
         let other = other.to_socket_addrs().ok()?.next()?;
         let socket = UdpSocket::bind(if other.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).ok()?;

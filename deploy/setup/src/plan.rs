@@ -16,7 +16,7 @@ const PACKAGED_UNITS: [&str; 2] = ["/usr/lib/systemd/system", "/lib/systemd/syst
 /// The systemd target that stops and starts all services of a host.
 const TARGET: &str = "eggsfs.target";
 const TARGET_TEXT: &str = include_str!("../../systemd/eggsfs.target");
-/// The sandbox of the units hides these folders.
+/// The folders that the systemd units' sandbox hides from the services.
 const HIDDEN: [&str; 5] = ["/home", "/root", "/run/user", "/tmp", "/var/tmp"];
 
 /// Files to write, folders to hand over to the services, and units to start. Its `Display` output is
@@ -50,8 +50,8 @@ impl Plan {
         for disk in new {
             plan.folders.extend(disk.checked_folder()?);
         }
-        // Write the target only together with units. Units that are already installed may not belong to the
-        // target, which would then do nothing.
+        // Write the systemd target only when unit files are written too. Units that are already installed may
+        // not belong to the target, which would then do nothing.
         let writes_units = services.iter().any(|settings| !is_installed(&settings.service.unit()));
         if writes_units && !is_installed(TARGET) {
             plan.files.push((Path::new(OWN_UNITS).join(TARGET), TARGET_TEXT.to_owned()));

@@ -61,7 +61,7 @@ pub(crate) fn discard() -> Result {
     Ok(())
 }
 
-/// Connects as the services do.
+/// Connects to the cluster with the cluster secret, as the services do.
 pub(crate) async fn connect(addresses: &[String], timeout: Duration) -> Result<Client> {
     let secret = ClusterSecret::new(load(Path::new(machine::SECRET))?.to_bytes());
     Ok(Client::builder().addresses(addresses).secret(secret).timeout(timeout).connect().await?)

@@ -90,8 +90,8 @@ pub(crate) fn router(state: &Arc<CacheServerState>) -> Router {
 }
 
 /// Rejects requests from web pages and from callers without a token. The local user's browser would otherwise
-/// be accepted as that user. Browsers identify the page that makes a request, or at least its kind, and other
-/// programs do not.
+/// be accepted as that user. Requests from pages can be recognised because browsers send headers that
+/// identify the page, or at least its kind, and other programs do not.
 async fn guard(request: Request, next: Next) -> Response {
     let is_of_page = request.headers().contains_key(header::ORIGIN)
         || request.headers().contains_key(header::REFERER)

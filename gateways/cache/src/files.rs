@@ -41,7 +41,8 @@ pub(crate) async fn answer(State(state): State<Arc<CacheServerState>>, request: 
         }
         (method @ (Method::GET | Method::HEAD), None) => {
             match (state.config.client.open(&path).await, path.strip_suffix(b"/size")) {
-                // A file has no children, so this cannot hide a file named `size`.
+                // A file has no children, so treating `FILE/size` as a size query cannot hide a real file
+                // named `size`.
                 (Err(error), Some(file)) if error.refusal() == Some(Refusal::NotDirectory) => {
                     Ok(Json(json!({ "size": state.config.client.open(file).await?.size() })).into_response())
                 }

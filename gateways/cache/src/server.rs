@@ -148,8 +148,8 @@ impl CacheServerState {
         secret_of(&listed)
     }
 
-    /// Sends heartbeats until the peers' secret changes, which happens when the cluster is closed. Returns
-    /// the new secret.
+    /// Sends heartbeats until the peers' secret changes, which happens when the cluster starts to require
+    /// logins (is closed). Returns the new secret.
     async fn until_secret_changes(&self, secret: &Secret) -> Result<Secret, ClientError> {
         loop {
             sleep(HEARTBEAT_INTERVAL).await;

@@ -1,11 +1,11 @@
-//! The settings of the dashboard, which every program with a registry has.
+//! The dashboard's settings, which are shared by every program that runs a registry.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 
-/// The certificate that browsers get, and the port for links.
+/// Settings for the dashboard's TLS certificate and for the share link port.
 #[derive(Debug, Clone, Default, Args)]
 pub struct DashboardArgs {
     /// A certificate for the dashboard, with its chain, as PEM. A renewed one is used within a minute

@@ -42,10 +42,10 @@ const HEADERS: [(&str, &str); 5] = [
 pub(crate) enum AuthMethod {
     /// A session, started with either a link or a pasted login.
     Link,
-    /// The user who runs this daemon, on its host.
+    /// The caller is the user who runs this daemon, and connects from the same host.
     Local,
     Pass,
-    /// The caller is anonymous, in an open cluster.
+    /// The caller is anonymous, and the cluster requires no login (is open).
     None,
 }
 
@@ -53,10 +53,10 @@ pub(crate) enum AuthMethod {
 #[derive(Debug, Clone)]
 pub(crate) struct RequestSender {
     pub login: AuthMethod,
-    /// The sender's pass. `None` means an anonymous user of an open cluster.
+    /// The sender's access token (pass). `None` means an anonymous user of a cluster that requires no login.
     pub pass: Option<Pass>,
-    /// If set, the reason why this sender gets no client and no link: it has no login, and addressed this
-    /// host by a name that another site could control.
+    /// If set, the reason why this sender may neither access the cluster nor get a link: the sender is not
+    /// logged in, and addressed this host by a name that another site could control.
     pub misnamed: Option<String>,
 }
 
@@ -76,11 +76,12 @@ pub(crate) async fn guard(
 ) -> Response {
     let mut response = match check_site(&request) {
         Ok(()) => {
-            // An unauthenticated sender is refused by the routes that extract the sender. The login and
-            // logout routes do not.
+            // Do not refuse an unauthenticated sender here. The routes that need the sender do that, while
+            // the login and logout routes accept anyone.
             let refreshed = refresh(&state, request.headers(), request.uri().path()).await;
             let mut who = refreshed.and_then(|()| RequestSender::of(&state, &request));
-            // Retry once, because a revocation may have invalidated the pass that was just fetched.
+            // Retry once, because a revocation may have invalidated the access token (pass) that was just
+            // fetched.
             if who.as_ref().is_err_and(|error| error.code == ApiErrorCode::Login) {
                 let refreshed = refresh(&state, request.headers(), request.uri().path()).await;
                 who = refreshed.and_then(|()| RequestSender::of(&state, &request));
@@ -100,8 +101,8 @@ pub(crate) async fn guard(
     response
 }
 
-/// Middleware that refreshes a session for routes that use the port's caller. The port gives no rights to a
-/// session whose pass was invalidated by a revocation.
+/// Middleware that refreshes a browser session for routes that rely on the listener to identify the caller.
+/// The listener gives no rights to a session whose access token (pass) was invalidated by a revocation.
 pub(crate) async fn renew(
     State(state): State<Arc<DashboardState>>,
     mut request: Request,
@@ -109,7 +110,7 @@ pub(crate) async fn renew(
 ) -> Response {
     let at_port = caller_of(request.extensions());
     let has_no_role = matches!(at_port, access::Caller::Known { role: Role::Stranger, .. });
-    // If the request has no pass, the sender can only have been identified by a cookie.
+    // If the request has no access token (pass), the sender can only have been identified by a cookie.
     if has_no_role && !at_port.is_stranger() && shown_pass(request.headers()).is_none() {
         let refreshed = refresh(&state, request.headers(), request.uri().path()).await;
         match refreshed.and_then(|()| RequestSender::of(&state, &request)) {
@@ -122,8 +123,8 @@ pub(crate) async fn renew(
 
 async fn refresh(state: &DashboardState, headers: &HeaderMap, route: &str) -> Result<()> {
     let Some(token) = state.sessions.cookie_in(headers) else { return Ok(()) };
-    // Always refresh for `/session`. The page requests it on load, and users reload the page after receiving
-    // a grant.
+    // Always refresh the access token for `/session`. The page requests that route on load, and users reload
+    // the page after receiving a grant.
     let age_max = if route == "/session" { Duration::ZERO } else { PASS_AGE_MAX };
     state.sessions.refresh(token, state.secret.gate(), &state.passes, age_max).await
 }
@@ -144,8 +145,8 @@ fn check_site(request: &Request) -> Result<()> {
 }
 
 impl RequestSender {
-    /// Identifies the sender. As at the port, a pass takes precedence, then a cookie, then the local user,
-    /// and an invalid credential ends the search (WI-13).
+    /// Identifies the sender. As in the listener, an access token (pass) takes precedence, then a cookie,
+    /// then the local user. An invalid credential does not fall back to the next kind (WI-13).
     fn of(state: &DashboardState, request: &Request) -> Result<RequestSender> {
         let gate = state.secret.gate();
         let headers = request.headers();
@@ -162,7 +163,7 @@ impl RequestSender {
         let (login, pass) = match (shown, cookie, caller_of(request.extensions())) {
             (Some(text), ..) => match std::str::from_utf8(text).ok().and_then(|text| gate.open(text)) {
                 Some(pass) if pass.role == Role::Daemon => (AuthMethod::Pass, Some(admin(&pass.name))),
-                // An admin's login gives no extra rights in an open cluster.
+                // An admin's login gives no extra rights in an open cluster, which requires no login.
                 pass => (AuthMethod::Pass, pass.filter(|_| gate.is_closed())),
             },
             (None, Some(token), _) => (AuthMethod::Link, state.sessions.find(token, gate, Instant::now())),
@@ -192,8 +193,9 @@ impl RequestSender {
         self.misnamed.as_ref().map_or(Ok(()), |why| Err(ApiErrorCode::Forbidden.with(why)))
     }
 
-    /// Runs `work`, but cancels it if the cluster is closed and the sender has no login. The sender's client
-    /// presents no pass, so the closed cluster would mistake it for the local user, who is an admin.
+    /// Runs `work`, but cancels it if the sender is anonymous and the cluster starts to require logins (is
+    /// closed). The sender's client presents no access token, so the cluster would then mistake it for the
+    /// local user, who is an admin.
     pub async fn while_let_in<T>(&self, secret: &Secret, work: impl Future<Output = T>) -> Result<T> {
         tokio::select! {
             biased;

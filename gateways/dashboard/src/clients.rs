@@ -1,7 +1,8 @@
 //! One cluster client for each caller (DB-2).
 //!
-//! The client presents a pass that this daemon signs, with the caller's name and role. The shards and the
-//! registry therefore decide what the caller may do, and record the caller's name, as they do for `eggsctl`.
+//! The client presents an access token (pass) that this daemon signs, with the caller's name and role. The
+//! shards and the registry therefore decide what the caller may do, and record the caller's name, as they do
+//! for `eggsctl`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,16 +33,16 @@ pub(crate) struct Clients {
     all: Mutex<BTreeMap<ClientIdentity, (Arc<UserConnection>, Instant)>>,
 }
 
-/// The callers that share a client.
+/// Identifies a set of callers that share one cluster client.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum ClientIdentity {
-    /// Anonymous callers of an open cluster.
+    /// Anonymous callers of a cluster that requires no login.
     Anybody,
-    /// A registered user. The client requests new passes from the registry, so it survives a change of the
-    /// user's grants.
+    /// A registered user. The client requests new access tokens (passes) from the registry, so it keeps
+    /// working when the user's grants change.
     Registered { name: String, id: u64, ceiling: Option<Role> },
-    /// A pass that cannot be requested from the registry, because it belongs to the local user or the secret,
-    /// or because a host is not upgraded.
+    /// A caller whose access token (pass) cannot be requested from the registry, because the caller is the
+    /// local user or uses the cluster secret, or because a host is not upgraded.
     Fixed { name: String, role: Role, number: u64, grants: Vec<(u64, i32)> },
 }
 
@@ -57,11 +58,13 @@ impl ClientIdentity {
     }
 }
 
-/// The client of one caller. Its pass is renewed while a request holds this.
+/// The cluster client of one caller. The client's access token (pass) is renewed as long as a request has a
+/// reference to this connection.
 #[derive(Debug)]
 pub(crate) struct UserConnection {
     client: OnceCell<Client>,
-    /// The trust and current pass, present only for a [`ClientIdentity::Fixed`].
+    /// The client's TLS trust settings and current access token (pass). Set only for a
+    /// [`ClientIdentity::Fixed`].
     shown: Option<(Trust, Mutex<Pass>)>,
 }
 
@@ -75,8 +78,9 @@ impl Clients {
         }
     }
 
-    /// Returns the caller's client, connecting if there is none yet. A client without a pass presents no
-    /// credentials, so its work must end when the cluster is closed (`Who::while_let_in`).
+    /// Returns the caller's client, connecting if there is none yet. A client without an access token (pass)
+    /// presents no credentials, so its work must stop when the cluster starts to require logins
+    /// (`RequestSender::while_let_in`).
     pub async fn of(&self, pass: Option<&Pass>) -> Result<(Client, Arc<UserConnection>)> {
         let connection = self.connection(pass)?;
         if let Some(pass) = pass.filter(|pass| pass.id != 0) {
@@ -89,7 +93,8 @@ impl Clients {
             self.show(trust, pass);
         }
         let builder = Client::builder().address(&self.advertised).timeout(TIMEOUT);
-        // An open cluster ignores passes, and requires the secret for admin-only operations.
+        // A cluster that requires no login ignores access tokens (passes), and requires the cluster secret
+        // for admin-only operations.
         let is_operator =
             pass.is_some_and(|pass| pass.role == Role::Admin) && !self.secret.gate().is_closed();
         let builder =
@@ -120,8 +125,8 @@ impl Clients {
         trust.show(&pass.sign(&pass::key(&self.secret.to_array())));
     }
 
-    /// Drops idle clients, and renews the passes of the others, because a transfer may take longer than a
-    /// pass lasts.
+    /// Drops idle clients, and renews the access tokens (passes) of the others, because a transfer may
+    /// outlast a token.
     pub fn sweep(&self) {
         let mut all = self.all.lock();
         all.retain(|_, (connection, used)| Arc::strong_count(connection) > 1 || used.elapsed() < IDLE_MAX);

@@ -90,7 +90,8 @@ impl From<ClientError> for Error {
 impl From<TransferError> for Error {
     fn from(error: TransferError) -> Error {
         match error {
-            // Only uploads can be busy, because downloads wait without a deadline of their own.
+            // Only uploads can fail as busy, because downloads wait for memory without a deadline of their
+            // own.
             TransferError::Busy => ApiErrorCode::Busy.with("too many concurrent uploads"),
             TransferError::Cut | TransferError::Silent => ApiErrorCode::Invalid.with(error),
             TransferError::Cluster(error) => error.into(),

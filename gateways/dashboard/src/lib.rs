@@ -57,7 +57,8 @@ use crate::sessions::Sessions;
 
 /// The file name of the dashboard's self-signed certificate, in the registry's directory.
 const CERTIFICATE_FILE: &str = "dashboard.pem";
-/// How often passes are renewed, and unused sessions and clients are dropped. It is much less than an epoch.
+/// How often access tokens (passes) are renewed, and unused sessions and clients are dropped. This interval
+/// is much shorter than a token epoch.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The registry replica in this process. Unlike a client, it can reply even while the registry has no leader.
@@ -68,7 +69,7 @@ pub trait Registry: fmt::Debug + Send + Sync + 'static {
     fn map(&self) -> BoxFuture<'_, Result<(pb::ClusterMapReply, Option<String>), String>>;
 }
 
-/// The dashboard of one replica of the registry. Clones share it.
+/// The dashboard of one replica of the registry. Clones share the same state.
 #[derive(Debug, Clone)]
 pub struct Dashboard {
     state: Arc<DashboardState>,
@@ -142,13 +143,14 @@ impl Dashboard {
         Ok(())
     }
 
-    /// The page and the API, to be merged with the other routes of the port. The port also needs the
-    /// dashboard as its [`Pages`].
+    /// Returns the routes of the page and the API, to be merged with the other routes on the registry's port.
+    /// The listener must also be given the dashboard as its [`Pages`].
     pub fn router(&self) -> Router {
         page::router_of(|_| true).nest("/api/v1", api::router(&self.state)).merge(shared::router(&self.state))
     }
 
-    /// Wraps other routes of the port so that they see the current rights of a browser's user.
+    /// Wraps the other routes on the registry's port, so that they apply the current rights of a browser
+    /// session's user.
     pub fn with_sessions(&self, routes: Router) -> Router {
         routes.route_layer(from_fn_with_state(Arc::clone(&self.state), caller::renew))
     }

@@ -29,8 +29,8 @@ const ONE_REQUEST: Purpose = Purpose {
 #[derive(Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Link {
-    /// The login token. `None` means that the cluster is open and the caller has no more rights than an
-    /// anonymous user.
+    /// The login token. `None` means that the cluster requires no login and the caller has no more rights
+    /// than an anonymous user.
     pub token: Option<String>,
     pub user: Option<String>,
     pub role: String,
@@ -38,7 +38,7 @@ pub struct Link {
     pub seconds: u64,
     /// SHA-256 of the certificate that browsers get, in hexadecimal pairs.
     pub fingerprint: String,
-    /// Whether the dashboard created that certificate itself, in which case browsers show a warning.
+    /// Whether the dashboard's certificate is self-signed, in which case browsers show a warning.
     pub self_signed: bool,
 }
 
@@ -51,9 +51,9 @@ impl Link {
     }
 }
 
-/// Requests a link for the user of `client`, optionally limited to a lower `role`. Returns it with the
-/// address of the replica at which it works. That is `address` if given, and otherwise the first replica that
-/// replies.
+/// Requests a login link for the user of `client`, optionally limited to a lower `role`. Returns the link and
+/// the address of the registry replica at which it works: `address` if given, and otherwise the first replica
+/// that replies.
 pub fn ask<'a>(
     client: &'a Client,
     address: Option<&'a str>,
@@ -80,7 +80,7 @@ pub fn ask<'a>(
 }
 
 /// Returns the addresses of the registry's replicas. The addresses that the client was given come first,
-/// because the map's addresses are useless behind a forwarded port.
+/// because the addresses in the cluster map are useless behind a forwarded port.
 async fn replicas(client: &Client) -> Result<Vec<String>, ClientError> {
     let mut addresses = client.options().shuckle.clone();
     for store in client.cluster_map().await?.stores {
@@ -92,7 +92,7 @@ async fn replicas(client: &Client) -> Result<Vec<String>, ClientError> {
 }
 
 async fn ask_at(client: &Client, address: &str, role: Option<Role>) -> Result<Link, String> {
-    // A pass is presented only over TLS, even to an open cluster.
+    // An access token (pass) is presented only over TLS, even to a cluster that requires no login.
     let trust = client.trust().map(Trust::as_if_closed);
     let channel =
         eggs_wire::connect(address, &ONE_REQUEST, trust.as_ref()).map_err(|error| error.to_string())?;

@@ -1,4 +1,4 @@
-//! Asks the registry for the passes of users, with the cluster secret.
+//! Requests users' access tokens (passes) from the registry, authenticating with the cluster secret.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 
 type Result<T> = std::result::Result<T, ClientError>;
 
-/// Requests users' passes from the registry. Clones share one client.
+/// Requests users' access tokens (passes) from the registry. Clones share one client.
 #[derive(Debug, Clone)]
 pub(crate) struct UserPasses {
     secret: Secret,
@@ -24,7 +24,7 @@ pub(crate) struct UserPasses {
     client: Arc<OnceCell<Client>>,
 }
 
-/// Renews a client's pass, so that a transfer survives the revocation of an unrelated grant.
+/// Renews a client's access token (pass), so that a transfer survives the revocation of an unrelated grant.
 #[derive(Debug)]
 struct Issuer {
     passes: UserPasses,
@@ -46,8 +46,8 @@ impl UserPasses {
         self.client.get_or_try_init(connect).await
     }
 
-    /// Returns the pass for a login, or `None` if the login is wrong, has expired, or belongs to another
-    /// cluster. The addresses in the login are never contacted.
+    /// Returns the access token (pass) for a login, or `None` if the login is wrong, has expired, or belongs
+    /// to another cluster. The addresses in the login are never contacted.
     pub async fn of_login(&self, login: &Login) -> Result<Option<Pass>> {
         // Never send another cluster's login secret to this cluster's registry.
         if login.authority != self.secret.trust().authority() {
@@ -56,8 +56,9 @@ impl UserPasses {
         Ok(self.open(self.client().await?.pass_for(login).await?))
     }
 
-    /// Returns the current pass for the user of an earlier pass. If the earlier pass was lowered, the same
-    /// limit applies. Returns `None` if the user was removed, has expired, or has a new login.
+    /// Returns the current access token (pass) for the user of an earlier token. If the earlier token was
+    /// limited to a lower role, the same limit applies. Returns `None` if the user was removed, has expired,
+    /// or has a new login.
     pub async fn after(&self, earlier: &Pass) -> Result<Option<Pass>> {
         let present = self.open(self.client().await?.pass_of(&earlier.name, earlier.id).await?);
         Ok(present.map(|present| match ceiling(earlier) {
@@ -66,7 +67,7 @@ impl UserPasses {
         }))
     }
 
-    /// A client that acts as the user of a pass with an id.
+    /// Connects a client that acts as the user of the access token `pass`. The token must contain a user id.
     pub async fn connect(&self, pass: &Pass) -> Result<Client> {
         let issuer = Box::new(Issuer { passes: self.clone(), first: pass.clone() });
         self.client().await?.connect_for_visitor(issuer, &self.signed(pass)).await
@@ -81,7 +82,8 @@ impl UserPasses {
     }
 }
 
-/// The highest role that the passes after this one may have.
+/// Returns the highest role that renewals of this access token may have, or `None` if its role was not
+/// limited.
 pub(crate) fn ceiling(pass: &Pass) -> Option<Role> {
     pass.is_lowered.then(|| pass.highest_role())
 }

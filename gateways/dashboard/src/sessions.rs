@@ -1,7 +1,7 @@
 //! Login links and the browser sessions that they are exchanged for (DB-1).
 //!
-//! Both are random tokens that stand for a user's pass. They are kept only in this replica's memory, so they
-//! need no quorum and end with the process (ADR 0054).
+//! Both are random tokens that stand for a user's access token (pass). They are kept only in this replica's
+//! memory, so they need no quorum and end with the process (ADR 0054).
 //!
 //! Revoking a grant invalidates the user's pass, and adding a grant does not update it. A session therefore
 //! asks the registry for the current pass.
@@ -24,8 +24,8 @@ pub(crate) const LINK_LIFETIME: Duration = Duration::from_secs(10 * 60);
 const SESSION_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
 /// A session that is in use learns of a new grant within this time.
 pub(crate) const PASS_AGE_MAX: Duration = Duration::from_secs(5);
-/// How long a request with a valid pass waits for a newer one. The dashboard must also work while the
-/// registry has no leader.
+/// How long a request with a valid access token (pass) waits for a newer one. The wait is limited because the
+/// dashboard must also work while the registry has no leader.
 const NEWER_PASS_WAIT_MAX: Duration = Duration::from_secs(1);
 /// Maximum number of links, and of sessions, per user. At the limit, a new one evicts that user's oldest, so
 /// users cannot evict each other's.
@@ -42,7 +42,8 @@ pub(crate) struct Sessions {
     sessions: Mutex<Tokens>,
 }
 
-/// Passes, keyed by the hashes of their tokens, so that the timing of a lookup reveals nothing about a token.
+/// Access tokens (passes), keyed by the hash of the link or session token, so that the timing of a lookup
+/// reveals nothing about that token.
 #[derive(Debug, Default)]
 struct Tokens(BTreeMap<[u8; 32], TokenEntry>);
 
@@ -50,7 +51,7 @@ struct Tokens(BTreeMap<[u8; 32], TokenEntry>);
 struct TokenEntry {
     pass: Pass,
     end: Instant,
-    /// When the registry was last asked for a newer pass.
+    /// When the registry was last asked for a newer access token (pass).
     asked_at: Option<Instant>,
 }
 
@@ -59,7 +60,7 @@ impl TokenEntry {
         gate.renewed(&self.pass).filter(|_| now < self.end)
     }
 
-    /// Whether the registry can be asked for another pass.
+    /// Returns whether the registry can be asked to renew this entry's access token (pass).
     fn is_renewable(&self, now: Instant) -> bool {
         self.pass.id != 0 && now < self.end
     }
@@ -76,7 +77,7 @@ impl Sessions {
         self.links.lock().add(pass, now + LINK_LIFETIME)
     }
 
-    /// Consumes a single-use link and returns its pass.
+    /// Consumes a single-use login link and returns its access token (pass).
     pub fn take_link(&self, link: &str, gate: &Gate, now: Instant) -> Result<Pass> {
         let found = self.links.lock().0.remove(&hash(link));
         found.and_then(|held| held.valid_pass(gate, now)).ok_or_else(|| {
@@ -107,14 +108,14 @@ impl Sessions {
         pairs.find_map(|(name, token)| (name == self.cookie).then_some(token))
     }
 
-    /// Returns the session's pass, unless the session has ended.
+    /// Returns the session's access token (pass), unless the session has ended.
     pub fn find(&self, token: &str, gate: &Gate, now: Instant) -> Option<Pass> {
         self.sessions.lock().0.get(&hash(token))?.valid_pass(gate, now)
     }
 
     /// Like [`Sessions::find`], but for the listener, which cannot wait for the registry. If the session's
-    /// pass is no longer valid, returns a pass without any rights, which lets the request get as far as
-    /// [`Sessions::refresh`].
+    /// access token (pass) is no longer valid, returns one without any rights, which lets the request get as
+    /// far as [`Sessions::refresh`].
     pub fn at_port(&self, token: &str, gate: &Gate, now: Instant) -> Option<Pass> {
         let sessions = self.sessions.lock();
         let held = sessions.0.get(&hash(token))?;
@@ -124,9 +125,9 @@ impl Sessions {
         held.valid_pass(gate, now).or_else(|| held.is_renewable(now).then(powerless))
     }
 
-    /// Replaces the session's pass with the user's current one if it is invalid or older than `age_max`. The
-    /// session ends if the user gets no pass, or one with a different role. Fails if the pass is invalid and
-    /// the registry does not respond.
+    /// Replaces the session's access token (pass) with the user's current one if it is invalid or older than
+    /// `age_max`. The session ends if the registry issues no pass, or one with a different role. Fails if the
+    /// pass is invalid and the registry does not respond.
     pub async fn refresh(
         &self,
         token: &str,
@@ -155,7 +156,7 @@ impl Sessions {
         Ok(())
     }
 
-    /// Returns the session's pass if it is time to request a newer one.
+    /// Returns the session's access token (pass) if it is time to request a newer one.
     fn due(&self, token: &str, gate: &Gate, age_max: Duration, now: Instant) -> Option<Pass> {
         let mut sessions = self.sessions.lock();
         let held = sessions.0.get_mut(&hash(token)).filter(|held| held.is_renewable(now))?;
@@ -166,7 +167,7 @@ impl Sessions {
         Some(held.pass.clone())
     }
 
-    /// Renews the passes of idle sessions, and drops expired links and sessions.
+    /// Renews the access tokens (passes) of idle sessions, and drops expired links and sessions.
     pub fn sweep(&self, gate: &Gate, now: Instant) {
         for tokens in [&self.links, &self.sessions] {
             tokens.lock().0.retain(|_, held| {

@@ -1,7 +1,7 @@
 //! Serves share links under `/s/TOKEN` (DB-5, ADR 0079).
 //!
-//! Cookies and passes are ignored here. Each request looks up its link in the registry, and `visit` confines
-//! the request to what that link shares.
+//! Cookies and users' access tokens (passes) are ignored here. Each request looks up its link in the
+//! registry, and `visit` confines the request to what that link shares.
 
 mod html;
 mod visit;
@@ -82,7 +82,8 @@ async fn answer(state: &Arc<DashboardState>, uri: &Uri, request: &HeaderMap) -> 
     let token = parts.next().unwrap_or_default();
     let names = parts.map(decoded).collect::<Vec<_>>();
     let needs_password = Internal::needs_password(token);
-    // A browser may send the password of a different link.
+    // Ignore the password if this link needs none, because a browser may send the password of a different
+    // link.
     let password = typed_password(request).filter(|_| needs_password).unwrap_or_default();
     let visit = match ShareLinkVisit::begin(state, token, &password).await {
         Err(error) if error.code == ApiErrorCode::NotFound && needs_password => {
@@ -120,7 +121,7 @@ fn decoded(part: &str) -> Bytes {
     percent_decode_str(part).collect()
 }
 
-/// Aborts a download when its link ends or the link's creator loses access.
+/// Aborts a download when its share link expires or is revoked, or when the link's creator loses access.
 fn while_shared(chunks: Chunks, visit: ShareLinkVisit) -> Chunks<Error> {
     let start = (chunks, visit, Instant::now());
     let checked = stream::try_unfold(start, |(mut chunks, visit, mut checked_at)| async move {

@@ -38,8 +38,8 @@ use crate::dispatch::RunningMount;
 use crate::options::ReadTime;
 use crate::write::file::SetAttributes;
 
-/// Number of entries in the first page of a directory, kept small so that listings start quickly, and, below,
-/// in later pages.
+/// Number of entries in the first page of a directory listing, and in each later page. The first page is
+/// small so that listings start quickly.
 const FIRST_PAGE: u32 = 256;
 const PAGE: u32 = 2048;
 /// Number of entries prefetched together with a looked-up name.
@@ -88,8 +88,8 @@ pub(crate) fn found(metadata: Metadata) -> InodeInfo {
         device: metadata.device,
         links: metadata.anchor().map(|anchor| Links { anchor, names: metadata.links() }),
     };
-    // A writer needs the hidden attributes that wait for the file's contents. The namespace core hides them
-    // from programs.
+    // Include the hidden S3 metadata attributes that are waiting for the file's contents, because a writer
+    // needs them. The namespace core hides them from programs.
     let hidden = metadata.xattrs.iter().filter(|(name, _)| name.starts_with(HIDDEN));
     let mut xattrs = metadata.stored_xattrs();
     xattrs.extend(hidden.map(|(name, value)| (name.slice(HIDDEN.len()..), value.clone())));
@@ -107,7 +107,8 @@ impl MountedCluster {
         self.client.names_in(directory, "")
     }
 
-    /// Whether a directory was removed or is being removed, and `names` do not lead to it any more.
+    /// Returns whether a directory was removed or is being removed, and the path `names` no longer leads to
+    /// it.
     async fn is_gone(&self, names: Option<&[Bytes]>, directory: InodeId) -> Result<bool, ClientError> {
         if let Some(names) = names {
             match self.client.resolve([&self.root[..], &names.join(&b'/')].join(&b'/')).await {
@@ -133,8 +134,8 @@ impl MountedCluster {
             listing = listing.without_asking_others();
         }
         let entries = listing.next_page().await?.unwrap_or_default();
-        // The next page uses a new listing, so this one must report any historical names that are missing
-        // from it.
+        // Check now whether historical names are missing from this page, because the next page uses a new
+        // listing, which would not report them.
         listing.check_whole()?;
         Ok(Page { entries: entries.into_iter().map(listed).collect(), ended: listing.has_ended() })
     }
@@ -150,7 +151,8 @@ impl MountedCluster {
     }
 
     async fn nearby(&self, directory: InodeId, after: &Bytes) -> Result<Page, MountCallError> {
-        // A read delegation fetches pages by itself, and answers each name faster than a page can be copied.
+        // Under a read delegation, request only one entry. The delegation fetches pages by itself, and
+        // answers each lookup faster than a page can be copied.
         let page = if self.client.has_shared_hold(directory) { 1 } else { NEARBY };
         let options = ListOptions { after: after.clone(), attributes: true, page, ..ListOptions::default() };
         let listing = self.directory(directory)?.list(options);
@@ -170,7 +172,8 @@ impl MountedCluster {
         }
     }
 
-    /// Returns the instant at which the directory changed, if that is known.
+    /// Removes a file or directory. Returns the instant at which the parent directory changed, if that is
+    /// known.
     pub async fn remove(
         &self,
         place: &NameInDir,
@@ -178,7 +181,8 @@ impl MountedCluster {
     ) -> Result<Option<Time>, MountCallError> {
         let directory = self.directory(place.directory)?;
         Ok(if is_directory {
-            // The coordinator may have changed the directory again since.
+            // The time of the change is unknown, because the coordinator may have changed the parent
+            // directory again since.
             directory.rmdir(&place.name).await.map(|_| None)?
         } else {
             Some(directory.remove_file(&place.name).await?)
@@ -196,8 +200,8 @@ impl RunningMount {
             .map_or_else(|| self.cluster.directory(directory), Ok)
     }
 
-    /// Creates an inode. `opening` says how the file is opened, if an open creates it. An open for writing
-    /// will be followed by a version.
+    /// Creates an inode. `opening` says how the file is opened, if an open creates it. A file that is opened
+    /// for writing starts as a placeholder, and its first version is published later.
     async fn make(
         &self,
         place: &NameInDir,
@@ -212,12 +216,14 @@ impl RunningMount {
         let new = || directory.make(&place.name).options(&options).more_attributes(more());
         Ok(match what {
             New::Directory => {
-                // Unlike `NewEntry::directory`, this returns the time.
+                // Use `make_directory` because, unlike `NewEntry::directory`, it returns the time of the
+                // change.
                 directory.make_directory(&place.name, attributes, more()).await?
             }
             New::File => {
                 let published = match opening.filter(Opening::changes) {
-                    // One of two programs that use `O_EXCL` must lose, even if the write delegation expires.
+                    // Do not queue an `O_EXCL` create: if two programs create the same name, one must fail,
+                    // even if the write delegation expires.
                     Some(how) if how.new => new().placeholder().await?,
                     Some(_) => new().queued_placeholder().await?,
                     None => new().file("").await?,
@@ -257,7 +263,7 @@ impl RunningMount {
             Renaming::Refuse => Replace::Refuse,
         };
         let moved = match old.move_to(&from.name, known, &new, &to.name, replace).await {
-            // This error only occurs when the target is a directory.
+            // A replacing rename fails with "exists" only when the target is a directory.
             Err(error) if error.is_exists() && how == Renaming::Replace => {
                 old.rename_over(&from.name, &new, &to.name).await.map(|_| None)
             }
@@ -356,8 +362,8 @@ impl RunningMount {
             Some(_) => {
                 let (metadata, reader) =
                     self.cluster.directory(place.directory)?.lookup_and_open(&place.name).await?;
-                // Opening under a delegation saves no request, and would stop the kernel from caching the
-                // name.
+                // Do not keep the file open if a delegation answered the lookup. The early open would save no
+                // request, and would stop the kernel from caching the name.
                 (self.seen(View::Now, metadata), reader.filter(|reader| !reader.is_from_memory()))
             }
             None => (self.find(view, place).await?, None),
@@ -410,8 +416,8 @@ impl RunningMount {
             return Ok(newest);
         }
         if matches!(request, Request::List { .. }) {
-            // These times decide whether a cached listing is current. Only a listing makes the holder of a
-            // write delegation send its queued changes.
+            // List the directory first, because its times decide whether a cached listing is current, and
+            // only a listing makes the holder of a write delegation send its queued changes.
             let first =
                 self.cluster.client.list_inode(inode, ListOptions { page: 1, ..ListOptions::default() });
             first.without_asking_others().without_asking_about_moves().next_page().await?;
@@ -419,7 +425,8 @@ impl RunningMount {
         Ok(self.seen(view, self.cluster.client.at(instant(view)).stat_inode(inode).await?))
     }
 
-    /// Makes a call. A file that was opened is kept under its handle.
+    /// Performs one of the namespace core's calls to the cluster. If the call opens a file, the file stays
+    /// open under the call's handle.
     pub async fn answer(
         self: &Arc<Self>,
         id: RequestId,
@@ -443,7 +450,8 @@ impl RunningMount {
         let done = || Answer::Done(cluster.client.now());
         Ok(match &question.call {
             Call::Lookup { view, place, open } => match self.lookup(*view, place, *open).await {
-                // An area's history must also be reachable from a root that the user may only traverse.
+                // Report `.eggs` as missing, so that the virtual one is used. The history of a granted tree
+                // must also be reachable from a root that the user may only traverse.
                 Err(MountCallError::Cluster(error))
                     if error.is_outside_grants() && place.name == EGGS_NAME =>
                 {
@@ -468,8 +476,8 @@ impl RunningMount {
             Call::Open { view, place, inode, handle } => {
                 let reader = self.open_file(*view, place.as_ref(), *inode).await?;
                 if *view == View::Dead {
-                    // Report the use immediately, because a purge waits for reports only if the file was
-                    // deleted just now.
+                    // Report immediately that the file is open, because a purge waits for such reports only
+                    // if the file was deleted just now.
                     cluster.client.use_file(reader.inode()).report().await;
                 }
                 let found = found(reader.metadata().clone());

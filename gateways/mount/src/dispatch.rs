@@ -41,13 +41,13 @@ use crate::write::WritableFiles;
 
 /// Reads get a longer timeout, because contents may have to be reconstructed from the remaining blocks.
 const DATA_TIMEOUT_FACTOR: u32 = 2;
-/// Deadline for requests about files that are open for writing. Such a file fails a request itself after the
-/// grace time without progress, but a large file can take long to publish.
+/// Deadline for requests about files that are open for writing. It is long because a large file can take long
+/// to publish. The file's writer task fails a request by itself after the grace time without progress.
 pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// Extra time added to deadlines, so that the client times out first and reports a more specific error.
 const DEADLINE_MARGIN: Duration = Duration::from_secs(5);
 
-/// The state of a mount, for as long as the kernel has it.
+/// The state of a mount, which lives until the kernel releases the mount.
 #[derive(Debug)]
 pub(crate) struct RunningMount {
     pub cluster: MountedCluster,
@@ -63,7 +63,7 @@ pub(crate) struct RunningMount {
     pub export: Option<Arc<exported::NfsExport>>,
     late: Mutex<LateErrors>,
     names: Mutex<Names>,
-    /// Set once the mount answers the kernel.
+    /// The mount's status file. Set once the mount starts to answer the kernel.
     pub record: OnceLock<MountStatusFile>,
     pub protections: Protections,
     /// Timeout for namespace requests to the cluster.
@@ -167,7 +167,7 @@ impl RunningMount {
                     match (asker.take().or_else(waiting), reply) {
                         (Some(responder), reply) => responder.send(reply),
                         // The request has timed out. The kernel never gets this reply, so it will not release
-                        // what is in it.
+                        // the lookups and handles in it.
                         (None, Ok(reply)) => self.report(Event::Undelivered(reply)),
                         (None, Err(_)) => {}
                     }
@@ -187,7 +187,8 @@ impl RunningMount {
                 Output::Release { node, handle } => self.release(node, handle),
                 Output::Ended { node, first } => self.writable.ended(node, first),
                 Output::Follow { node } => self.follow_in_background(node),
-                // A notice could wait for a request that only the next process reads.
+                // Drop notices during a handover to the next mount process. A notice could block on a request
+                // that only that process will read.
                 Output::Notice(_) if self.gate.is_closed() => {}
                 Output::Notice(notice) => self.notices.send(notice),
             }
@@ -202,7 +203,7 @@ impl RunningMount {
         }
     }
 
-    /// Returns the deadline for a call's answer.
+    /// Returns how long to wait for the answer to a call.
     fn patience(&self, question: &Question) -> Duration {
         match question.call {
             Call::Write { .. }
@@ -246,7 +247,8 @@ impl RunningMount {
         }
     }
 
-    /// Lets a request wait until it is taken from [`RunningMount::waiting`], or its deadline has passed.
+    /// Registers a request as waiting, until it is removed from [`RunningMount::waiting`] or its deadline has
+    /// passed.
     pub fn wait(
         &self,
         responder: Responder,
@@ -262,7 +264,7 @@ impl RunningMount {
         self.grace * DATA_TIMEOUT_FACTOR + DEADLINE_MARGIN
     }
 
-    /// Runs `work` in the background, in the span of the request that has caused it.
+    /// Runs `work` in the background, in the tracing span of the request that has caused it.
     pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         eager::spawn((&self.tasks, &self.runtime), work.in_current_span()).detach();
     }
@@ -291,7 +293,7 @@ impl RunningMount {
         }
         self.writable.shared.end().await;
         self.locks().give_back().await;
-        // Changes that are still queued after an error are reported as not stored.
+        // Ignore an error here, because changes that are still queued afterwards are reported as not stored.
         let _ = self.cluster.client.release_directories().await;
         self.cluster.client.end_shared_holds().await;
         self.cluster.client.close().await;

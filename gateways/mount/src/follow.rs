@@ -18,17 +18,17 @@ use crate::backend::errors::errno;
 use crate::backend::{MountedCluster, found};
 use crate::dispatch::RunningMount;
 
-/// Maximum number of attempts. A move restarts if a program on this host opens or changes the file in the
-/// meantime.
+/// Maximum number of attempts to switch an open file to a newer version. The switch restarts if a program on
+/// this host opens or changes the file in the meantime.
 const TRIES_MAX: usize = 16;
 /// A file that other hosts have renamed more often than this counts as removed.
 const RENAMES_MAX: usize = 16;
-/// A file also counts as removed if its old name has since had more than this many versions of other files.
+/// An open file counts as removed if its old name has since had more than this many versions of other files.
 const VERSIONS_MAX: usize = 1024;
 
 type Turn = tokio::sync::Mutex<()>;
 
-/// Locks of the nodes that are being moved to a newer version.
+/// Per-node locks for the nodes that are being switched to a newer version.
 #[derive(Debug, Default)]
 pub(crate) struct VersionSwitchLocks(Mutex<BTreeMap<NodeId, Weak<Turn>>>);
 
@@ -87,7 +87,8 @@ impl MountedCluster {
         if newer.inode() == older || size == 0 || newer.grows_from() == older {
             return Ok(true);
         }
-        // A chain of appended versions is not tracked across shards.
+        // Chains of appended versions are not tracked across shards, so after a move to another shard the
+        // versions must be compared.
         let has_moved = newer.inode().shard() != older.shard();
         if newer.size() < size || (newer.grows_from() == newer.inode() && !has_moved) {
             return Ok(false);
@@ -140,7 +141,8 @@ impl RunningMount {
             let size = open.attributes.size;
             let (newest, same) = match self.newest(node, &open).await? {
                 Some(newest) if self.cluster.begins_with(&newest, version, size).await? => (newest, size),
-                // An NFS client has one handle for all versions.
+                // In an NFS export, switch even if the file was rewritten, because an NFS client has one
+                // handle for all versions.
                 Some(newest) if self.export.is_some() => (newest, 0),
                 _ => {
                     self.names().supersede(node, version);
@@ -151,15 +153,16 @@ impl RunningMount {
                 return Ok(Some(found(newest.metadata().clone())));
             }
             if open.is_written {
-                // The file has local changes, whose publication will run into the newer version.
+                // The file has local changes, so it cannot switch now. Their publication will detect the
+                // conflict with the newer version.
                 break;
             }
         }
         Ok(None)
     }
 
-    /// Like [`RunningMount::follow_growth`], for the open file at a place where a lookup has found `there`. This
-    /// lets the file keep its inode number.
+    /// Like [`RunningMount::follow_growth`], for the open file at `place`, where a lookup has just found the
+    /// version `there`. This lets the file keep its inode number.
     pub async fn follow_growth_at(
         &self,
         place: &NameInDir,
@@ -182,8 +185,9 @@ impl RunningMount {
         });
     }
 
-    /// Moves an open file to its newest version, whatever has changed (MT-14). If that is a different
-    /// version, this host's changes are published on top of it. A file that was removed stays as it is.
+    /// Switches an open file to its newest version, whatever has changed (MT-14). If the newest version is
+    /// not the open one, this host's changes are published on top of it. A file that was removed stays as it
+    /// is.
     pub async fn refresh(&self, node: NodeId) -> Result<(), Errno> {
         let _turn = self.moves.of(node).lock_owned().await;
         for _ in 0..TRIES_MAX {
@@ -193,8 +197,8 @@ impl RunningMount {
                 self.names().found_nowhere(node);
             }
             let Some(newest) = newest.filter(|newest| newest.inode() != open.attributes.inode) else {
-                // This waits for earlier notices, such as one from a publication that conflicted with another
-                // version.
+                // Updating the size also waits for earlier notices to the kernel, such as one from a
+                // publication that conflicted with another version.
                 self.show_size(node).await;
                 return Ok(());
             };
@@ -237,7 +241,7 @@ impl RunningMount {
         }
     }
 
-    /// Moves a file that is open for writing, unless it has changes.
+    /// Switches a file that is open for writing from the version `from` to `to`, unless it has local changes.
     async fn move_written(&self, node: NodeId, from: InodeId, to: InodeInfo) -> bool {
         let Some(file) = self.writable.get(node) else { return false };
         let Ok(Some(hidden)) = file.follow(from, to).await else { return false };
@@ -247,8 +251,8 @@ impl RunningMount {
         is_shown
     }
 
-    /// Moves a file that is open for writing, after an open has found that another mount has published `to`
-    /// over its version `from`.
+    /// Switches a file that is open for writing to the version `to`, after an open has found that another
+    /// mount has published `to` over the version `from`.
     pub async fn follow_at_open(&self, node: NodeId, from: InodeId, to: &InodeInfo) {
         let _turn = self.moves.of(node).lock_owned().await;
         self.move_written(node, from, to.clone()).await;

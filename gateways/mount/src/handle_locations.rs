@@ -51,7 +51,8 @@ impl HandleLocationStore {
         }
     }
 
-    /// Looks up a node's last known location, after all earlier stores have been written to the file.
+    /// Looks up a node's last known location, after all locations that were submitted earlier have been
+    /// written to the file.
     pub async fn find(&self, node: NodeId) -> io::Result<Option<FileObservation>> {
         let (sender, answer) = oneshot::channel();
         let _ = self.0.try_send(HandleStoreJob::Find(node, sender));
@@ -67,7 +68,7 @@ fn work(file: &File, jobs: mpsc::Receiver<HandleStoreJob>) {
                 let _ = answer.send(read(file, node).map(|all| all.into_iter().find(|one| one.node == node)));
             }
             HandleStoreJob::Store(observations) => {
-                // All mounts of a cluster share the file.
+                // Lock the file, because all mounts of a cluster share it.
                 let stored = file
                     .lock()
                     .and_then(|()| observations.iter().try_for_each(|observation| write(file, observation)));
@@ -107,7 +108,8 @@ fn decode(rest: &mut Bytes) -> Option<FileObservation> {
 
 fn write(file: &File, new: &FileObservation) -> io::Result<()> {
     let known = read(file, new.node)?;
-    // A second walk of a tree writes nothing, unless entries are about to drop out.
+    // Skip the write if the entry is among the newest in its bucket. A second walk of a tree then writes
+    // nothing, unless its entries are about to be evicted.
     if known.iter().take(2 * NEIGHBOURS as usize).any(|known| known == new) {
         return Ok(());
     }

@@ -24,13 +24,13 @@ use crate::dispatch::RunningMount;
 
 /// Memory budget for all cached versions together (MT-12).
 const MEMORY_BYTES_MAX: usize = 128 << 20;
-/// Bookkeeping overhead of a fetched version and, below, of a written one.
+/// Memory overhead counted for each fetched version, and for each written version.
 const FETCHED_BYTES: usize = 256;
 const WRITTEN_BYTES: usize = 4 << 10;
-/// Maximum number of batches fetched concurrently, each of at most 4 MiB. Further batches are skipped.
+/// Maximum number of prefetch batches in flight, each of at most 4 MiB. Further batches are skipped.
 const BATCHES_MAX: usize = 8;
-/// Reads wait for a batch until it is this old. A slow disk delays a whole batch, while a single read can
-/// bypass that disk.
+/// Reads wait for a prefetch batch only until the batch is this old. A slow disk delays a whole batch, while
+/// a single read can bypass that disk.
 const BATCH_WAIT_MAX: Duration = Duration::from_millis(250);
 
 /// A cached version.
@@ -95,7 +95,8 @@ impl KeptVersions {
         self.get(version)
     }
 
-    /// Adds to a newly opened reader what the version's writer knew, if that is cached.
+    /// Gives a newly opened reader the data that this mount cached when it wrote the version, if there is
+    /// any.
     pub fn complete(&self, reader: FileReader) -> FileReader {
         match self.get(reader.inode()) {
             Some(KeptVersion::Written(written)) => reader.knowing(&written),
@@ -136,7 +137,7 @@ impl KeptVersions {
         for (version, contents) in fetched {
             counter!("eggs_mount_read_ahead_bytes_total").increment(contents.len() as u64);
             let bytes = FETCHED_BYTES + contents.len();
-            // A slice would keep the reply for a whole batch in memory.
+            // Copy the contents, because a slice would keep the reply for a whole batch in memory.
             let contents = Bytes::copy_from_slice(&contents);
             self.versions.lock().insert(version, KeptVersion::Fetched(contents), bytes);
         }

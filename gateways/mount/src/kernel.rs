@@ -52,7 +52,8 @@ pub(crate) use reply::Responder;
 pub(crate) use session::{Notifier, Session, mount_device};
 
 const PERMISSIONS: u32 = 0o7777;
-/// Longer reads and writes go to the runtime, because their copies would delay the next requests.
+/// Reads and writes longer than this are handed to the runtime, because copying their data on the
+/// request-reading thread would delay the next requests.
 const EAGER_BYTES_MAX: usize = 128 << 10;
 
 /// The receiver of the kernel's FUSE requests.
@@ -62,7 +63,7 @@ pub(crate) struct Kernel {
     ended: CancellationToken,
     incarnation: Incarnation,
     offer: Arc<OnceLock<init::Offer>>,
-    /// The uid of this process, whose login can read everything anyway.
+    /// The uid of this process. That user can read everything with the mount's login anyway.
     uid: u32,
 }
 
@@ -126,8 +127,8 @@ impl Kernel {
         self.pass_gate();
     }
 
-    /// Like [`Kernel::ask`], for a request that reads a node. To read history, a user other than the mount's
-    /// own also needs current permission.
+    /// Like [`Kernel::ask`], for a request that reads a node. To read a historical file, a user other than
+    /// the one who runs the mount must also have permission to read it now.
     fn ask_to_read(&self, header: &fuser::Request, ino: INodeNo, request: Request, responder: Responder) {
         let is_other = |uid: u32| uid != 0 && uid != self.uid;
         let past =
@@ -149,8 +150,8 @@ impl Kernel {
         });
     }
 
-    /// Returns the new mode if the caller is outside the file's group. Such a caller also clears a setgid bit
-    /// that has no effect on execution.
+    /// Returns the mode that a file gets when a caller outside its group changes it. Such a change also
+    /// clears a setgid bit that has no effect on execution.
     fn mode_after_non_member_change(&self, header: &fuser::Request, node: NodeId) -> Option<u32> {
         let mode = without_setid(self.mount.names().mode(node));
         if mode & SETGID == 0 || !self.mount.names().version(node)?.is_file() {
@@ -167,8 +168,8 @@ impl Kernel {
 
     fn ask_file(&self, (ino, fh): (INodeNo, FileHandle), request: FileRequest, responder: Responder) {
         if self.incarnation.is_after(handle(fh)) {
-            // The handle belongs to an earlier process. Data written through it is lost, and the version that
-            // it read is unknown.
+            // The handle belongs to an earlier mount process. Data written through it is lost, and the
+            // version that it read is unknown.
             return responder.send(Err(Errno::IO));
         }
         let _span = responder.span.clone().entered();
@@ -608,7 +609,8 @@ impl Filesystem for Kernel {
         let name = bytes(name);
         let value = Bytes::copy_from_slice(value);
         let request = if is_acl(&name) {
-            // `cp -a` sets an ACL on every file, and the groups only matter for the setgid bit.
+            // Look up the caller's groups only if the setgid bit is set, because they matter only for that
+            // bit and `cp -a` sets an ACL on every file.
             let has_setgid = self.mount.names().mode(node) & SETGID != 0;
             let closers = &self.mount.writable.shared.closers;
             let groups = if has_setgid { closers.groups(header.pid()) } else { Groups::Unknown };
@@ -650,7 +652,7 @@ impl Filesystem for Kernel {
         self.ask(request, FuseReplySlot::Done(reply).of("removexattr", header));
     }
 
-    /// The kernel checks permissions itself.
+    /// Always succeeds, because the kernel checks permissions itself.
     fn access(&self, header: &fuser::Request, _: INodeNo, _: AccessFlags, reply: ReplyEmpty) {
         FuseReplySlot::Done(reply).of("access", header).send(Ok(Reply::Done));
     }
@@ -688,7 +690,7 @@ impl Filesystem for Kernel {
         reply.error(refused("ioctl", Errno::NOTTY));
     }
 
-    /// Files are always ready.
+    /// Refuses poll requests as unsupported, because files are always ready.
     fn poll(
         &self,
         _: &fuser::Request,
@@ -716,7 +718,7 @@ impl Filesystem for Kernel {
         self.ask_file((ino, fh), request, FuseReplySlot::Done(reply).of("fallocate", header));
     }
 
-    /// The kernel asks only for data and holes.
+    /// Handles `SEEK_DATA` and `SEEK_HOLE`, the only seeks that the kernel forwards.
     fn lseek(
         &self,
         header: &fuser::Request,
@@ -750,7 +752,7 @@ impl Filesystem for Kernel {
         _: CopyFileRangeFlags,
         reply: ReplyWrite,
     ) {
-        // The reply has only 32 bits for the length, and the program asks again for the rest.
+        // Limit the length to the 32 bits that fit in the reply. The program asks again for the rest.
         let from = (node(from_ino), handle(from_fh));
         let length = u32::try_from(length).unwrap_or(u32::MAX);
         let request = FileRequest::Copy { from, at, offset, length };

@@ -26,8 +26,8 @@ use crate::dispatch::RunningMount;
 use crate::kernel::Responder;
 use crate::options::{MoreOptions, Options};
 
-/// How long a call that would be refused immediately waits for a pending RELEASE. close(2) does not wait for
-/// the RELEASE that ends a handle's locks, so the program's next call can overtake it.
+/// How long a lock call that would be refused immediately waits for a pending RELEASE. close(2) does not wait
+/// for the RELEASE that drops a handle's locks, so the program's next call can overtake that RELEASE.
 const RELEASE_WITHIN: Duration = Duration::from_millis(20);
 
 /// The locks of a mount.
@@ -38,18 +38,19 @@ pub(crate) struct LockTable {
     /// Lock order: take this before the namespace core's mutex, never after it.
     state: Mutex<LockTableState>,
     leases: MountLockLeases,
-    /// Held while the kernel is told to look names up again, because the next grant relies on that too.
+    /// Held while the kernel's cached names are invalidated after a lock grant, because the next grant also
+    /// relies on that invalidation being complete.
     expiring: tokio::sync::Mutex<()>,
     grace: Duration,
     started: Instant,
-    /// Ends the tasks of this module.
+    /// Cancelled at unmount, to stop the lock-handling tasks.
     unmounted: CancellationToken,
 }
 
 #[derive(Debug, Default)]
 struct LockTableState {
     core: Locks,
-    /// One entry for each key in the core.
+    /// The context of each lock key that the lock core tracks.
     files: BTreeMap<Key, LockKeyContext>,
     families: BTreeMap<Family, BTreeSet<Key>>,
     /// Waiting calls, keyed by the kernel's request numbers, which interrupts refer to.
@@ -66,9 +67,10 @@ struct LockKeyContext {
     lease: Option<Arc<Lease>>,
     /// Whether no lease is available for the file, so that its locks apply to this host only.
     is_local: bool,
-    /// A program has asked for an exclusive lock.
+    /// Whether a program has asked for an exclusive lock.
     is_exclusive: bool,
-    /// A program has asked for an exclusive lock, or has made a lock call with the file open for writing.
+    /// Whether a program has asked for an exclusive lock, or has made a lock call with the file open for
+    /// writing.
     may_write: bool,
     /// The last handle that was opened while a program that may write still held a lock.
     last_handle: Option<HandleId>,
@@ -107,8 +109,8 @@ impl LockTable {
         }
     }
 
-    /// Returns the lease of a lock that covers a name, or the file with this identity. If there are several,
-    /// one that has ended or is not trusted is preferred.
+    /// Returns the lease of a lock that covers the name `place`, or the file with this identity. If there are
+    /// several, prefers one that has ended or may have expired.
     fn lease_over(&self, place: &NameInDir, identity: Option<u64>) -> Option<Arc<Lease>> {
         let state = self.state.lock();
         let keys = identity.into_iter().flat_map(Key::both).chain(state.keys_of(&Family::of(place)));
@@ -123,8 +125,8 @@ impl LockTable {
         self.lease_over(place, Some(identity)).map(|lease| lease.fence())
     }
 
-    /// Returns whether a lock covers a name. Waits while that lock's lease is not trusted, and fails if it is
-    /// lost.
+    /// Returns whether a lock covers a name. Waits while that lock's lease may have expired, and fails if the
+    /// lease is lost.
     pub async fn covers(&self, place: &NameInDir) -> Result<bool, Errno> {
         let Some(lease) = self.lease_over(place, None) else { return Ok(false) };
         self.confirm(&lease).await.map(|()| true)
@@ -157,8 +159,8 @@ impl LockTable {
     }
 }
 
-/// Ends the locks of a process when it is dropped, which is just before its close is answered. By then the
-/// file knows whether the process was killed (MT-1).
+/// A guard that releases a process's locks when it is dropped, which is just before the process's close is
+/// answered. By then the file's writer knows whether the process was killed (MT-1).
 #[derive(Debug)]
 pub(crate) struct Closing {
     mount: Arc<RunningMount>,
@@ -187,8 +189,8 @@ impl RunningMount {
     }
 
     /// Marks the locked files at a name as possibly stale, after this mount has removed or replaced the name.
-    /// A concurrent lookup may have kept an open node from learning of that. The next holder of its lock must
-    /// learn of it, even if the lock has never left this host.
+    /// A concurrent lookup may have kept an open node from noticing the change. The next holder of the file's
+    /// lock must see the change, even if the lock has never left this host.
     pub fn doubt_locks_at(&self, place: &NameInDir) {
         let mut state = self.locks().state.lock();
         if state.keys_of(&Family::of(place)).next().is_some() {
@@ -238,8 +240,8 @@ impl RunningMount {
         self.step_locks(state, key, Event::Asked(id, call));
     }
 
-    /// Handles a signal sent to a request's program. It only interrupts calls that wait for the holder of a
-    /// lock.
+    /// Handles a signal sent to a request's program. A signal interrupts only calls that wait for the holder
+    /// of a lock.
     pub fn interrupt(self: &Arc<Self>, id: RequestId) {
         let mut state = self.locks().state.lock();
         if let Some(&(key, _)) = state.callers.get(&id) {
@@ -249,7 +251,7 @@ impl RunningMount {
         }
     }
 
-    /// Answers a call for a lock whose program was killed.
+    /// Answers a lock call whose program was killed.
     pub fn end_lock_call(self: &Arc<Self>, id: RequestId) {
         let state = self.locks().state.lock();
         if let Some(&(key, _)) = state.callers.get(&id) {

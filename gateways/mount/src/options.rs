@@ -80,9 +80,9 @@ pub struct MoreOptions {
 impl MoreOptions {
     /// Returns the owner of new entries, if the mount acts as one user of the cluster. Such a mount shows
     /// everything as owned by the local user, so that access is decided by grants rather than by the modes
-    /// that colleagues have given their files.
+    /// that other users have given their files.
     pub(crate) fn personal_owner(self, options: &Options, client: &Client) -> Option<Owner> {
-        // Root does not need this, because it bypasses mode checks.
+        // Root does not need to be shown as the owner, because root bypasses mode checks.
         let needs_it = client.works_by_grants() && !geteuid().is_root();
         let is_personal =
             !options.allow_other && !self.stored_owners && (needs_it || client.owner().is_some());

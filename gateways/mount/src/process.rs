@@ -166,8 +166,8 @@ pub fn serve_at<'a>(
     })
 }
 
-/// Answers each `umount` that has left copies of the mount behind, once the files that programs have closed
-/// are stored. Never returns.
+/// Answers each `eggsctl umount` that has left copies of the mount behind, so that this process keeps
+/// running. The answer is sent once the files that programs have closed are stored. Never returns.
 fn answer_umount(
     mount: &RunningMount,
     connection: &FuseConnection,
@@ -178,7 +178,7 @@ fn answer_umount(
         while let Some(listener) = &listener
             && let Ok((mut asker, _)) = listener.accept().await
         {
-            // If the connection is gone, the process exits, and its record reports the outcome.
+            // If the connection is gone, the process exits, and its status file reports the outcome instead.
             if connection.is_alive() {
                 let late = store_closed(mount, connection, grace).await;
                 let answer = if late.is_empty() {
@@ -193,8 +193,8 @@ fn answer_umount(
     }
 }
 
-/// Waits for the files that no program has open for writing any more, as long as they make progress. Returns
-/// the paths that are not stored.
+/// Waits until the files that no program has open for writing any more are stored, as long as they make
+/// progress. Returns the paths that are not stored.
 async fn store_closed(mount: &RunningMount, connection: &FuseConnection, grace: Duration) -> Vec<String> {
     let shared = &mount.writable.shared;
     shared.note_losses();
@@ -376,7 +376,7 @@ async fn end(mount: &Arc<RunningMount>, grace: Duration) -> Vec<String> {
 }
 
 /// Detaches the mount so that no new program can enter it, and waits for the programs that use it. Copies of
-/// the mount may stay forever, so for them only open files count.
+/// the mount may stay mounted forever, so wait only for their open files.
 async fn detach(mount: &RunningMount, mountpoint: &Path, session: &Session, grace: Duration) {
     let place = mountpoint.to_owned();
     let connection = Arc::clone(&session.connection);

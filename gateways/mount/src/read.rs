@@ -136,8 +136,8 @@ impl OpenReadFile {
                     counter!("eggs_mount_read_ahead_hit_bytes_total").increment(end - offset);
                     return Ok(read);
                 }
-                // Retry, because the read-ahead error may have been transient, or may not affect this part of
-                // the piece.
+                // Read directly instead, because the read-ahead error may have been transient, or may not
+                // affect this part of the prefetched range.
                 Err(error) => tracing::debug!(%error, "read-ahead failed; reading again"),
             }
         }

@@ -85,14 +85,14 @@ impl WritableFiles {
         }
     }
 
-    /// Fails after [`WritableFiles::cut_off`]. Copies of the mount may still send requests, and must not be
-    /// told that anything was stored.
+    /// Fails once the mount has ended and [`WritableFiles::cut_off`] was called. Copies of the mount may
+    /// still send requests, and must not be told that anything was stored.
     pub fn check_not_cut_off(&self) -> Result<(), Errno> {
         if self.is_cut_off.load(Ordering::SeqCst) { Err(Errno::IO) } else { Ok(()) }
     }
 
-    /// Cuts off all open files after the kernel has released the mount. Programs lose the files that they
-    /// have not closed.
+    /// Stops accepting changes to all open files, after the kernel has released the mount. Programs lose the
+    /// files that they have not closed.
     pub async fn cut_off(&self) {
         self.is_cut_off.store(true, Ordering::SeqCst);
         self.shared.note_losses();
@@ -194,7 +194,8 @@ impl RunningMount {
     pub fn release(self: &Arc<Self>, node: NodeId, handle: HandleId) {
         let mount = Arc::clone(self);
         self.spawn(async move {
-            // While the cluster is unreachable, the file stays as programs on this host left it.
+            // While the cluster is unreachable, this waits, and programs on this host keep seeing the file as
+            // they left it.
             if let Some(file) = mount.writable.get(node)
                 && let Err(errno) = file.release(handle).await
             {
@@ -294,7 +295,8 @@ impl RunningMount {
         let SetAttributes { changes, with, without } = set;
         self.cluster.client.set_attributes_if(inode, changes.clone(), with, without).await?;
         match written() {
-            // A program has opened the file for writing in the meantime, possibly with the old attributes.
+            // A program has opened the file for writing in the meantime, possibly with the old attributes, so
+            // apply the changes to its writer task too.
             Some(file) => {
                 let again = SetAttributes { changes, ..SetAttributes::default() };
                 file.set_attributes(again).await.map_err(MountCallError::Refused)

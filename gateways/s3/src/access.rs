@@ -22,8 +22,8 @@ pub struct GatewayAccessCheck {
     pub anonymous_lists: bool,
 }
 
-/// Returns the caller if its key allows the operation. An open cluster ignores passes, so the gateway checks
-/// the key's role itself.
+/// Returns the caller if its access key allows the operation. A cluster that requires no login ignores access
+/// tokens (passes), so the gateway checks the key's role itself.
 pub async fn permitted(callers: &Callers, id: &str, operation: Operation) -> S3Result<Arc<Caller>> {
     let may =
         |caller: &Caller| if operation.changes { caller.key.may_write() } else { caller.key.may_read() };

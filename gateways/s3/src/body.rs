@@ -17,8 +17,8 @@ use s3s::{S3Error, S3Result, StdError};
 use crate::error::{InS3 as _, refused};
 use crate::sums::{Claims, Hasher};
 
-/// The result of reading a body, or `None` until it has ended. `s3s` would report a failure as an internal
-/// error.
+/// The result of reading a body, or `None` until the body has ended. The result is recorded here because
+/// `s3s` would report a failure as an internal error.
 pub type Outcome = Arc<Mutex<Option<S3Result<()>>>>;
 
 pub struct Guarded {

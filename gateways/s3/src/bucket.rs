@@ -71,7 +71,8 @@ pub struct Found {
     pub reader: Option<FileReader>,
     /// The object's version. This is `None` for a directory, and at a past instant.
     pub version: Option<KeyVersion>,
-    /// The living entry, if a path walk found the object. The entry may be only a stand-in for the version.
+    /// The key's current directory entry, if a path walk found the object. The entry may be only a stand-in
+    /// for the version.
     pub current: Option<KeyVersion>,
 }
 
@@ -97,7 +98,7 @@ impl Object {
         self.record.sum.clone().unwrap_or_else(|| sums::of_file(self.record.of.1))
     }
 
-    /// Returns the object's extended attributes, without notes about other contents.
+    /// Returns the object's extended attributes, without S3 metadata that describes different contents.
     pub fn xattrs(&self) -> Xattrs {
         let mut xattrs = self.metadata.xattrs.clone();
         record::drop_outdated(&mut xattrs, self.record.of);
@@ -141,7 +142,7 @@ async fn instant(caller: &Caller, bucket: &str, snapshot: &str) -> S3Result<Time
     };
     let now = caller.client.now();
     time.limit(now).map_err(|why| s3_error!(NoSuchBucket, "{why}"))?;
-    // The usual message suggests forms that a bucket's name cannot have.
+    // Replace the usual error message, because it suggests time formats that a bucket name cannot contain.
     time.past_in(&caller.client).map_err(|_| s3_error!(NoSuchBucket, "{snapshot} is in the future"))
 }
 
@@ -190,7 +191,8 @@ impl Bucket {
             .depth
             .checked_sub(1)
             .ok_or_else(|| s3_error!(NoSuchBucket, "the bucket does not exist"))?;
-        // Moving an object to its second name does not count as a modification.
+        // Date the object from when its parent directory got its path. Moving an object to its alternative
+        // file name, to make way for a directory, does not count as a modification.
         if let [above @ .., last] = names
             && key::is_beside(last)
             && reached.metadata.as_ref().is_some_and(Metadata::is_file)
@@ -262,7 +264,8 @@ impl Bucket {
             };
             let Some(parent) = parent else { return Ok(KeySearchResult { found: None, is_versioned }) };
             let next = match self.name_of_object(parent, first).await {
-                // The caller may have a grant for that directory, and none for the names beside it.
+                // Treat a refusal as a missing object. The caller may have a grant for the directory with
+                // this name, and none for the other names in its parent.
                 Err(error) if depth == path.len() && *error.code() == S3ErrorCode::AccessDenied => None,
                 next => next?,
             };
@@ -275,7 +278,7 @@ impl Bucket {
         Err(s3_error!(SlowDown, "other clients keep changing this key"))
     }
 
-    /// Returns which of its two names an object has, after it was not found under one of them.
+    /// Returns which of its two possible file names an object has, after it was not found under one of them.
     async fn name_of_object(&self, parent: InodeId, first: &Bytes) -> S3Result<Option<Bytes>> {
         let Some(second) = key::beside(first) else { return Ok(None) };
         let parent = self.caller.client.names_in(parent, "a directory").s3()?;

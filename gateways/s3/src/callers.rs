@@ -24,15 +24,15 @@ use crate::signature::Signer;
 
 /// The id that stands for unsigned requests.
 pub const ANONYMOUS: &str = "";
-/// A key is fetched again after this time, so it works that long after its removal.
+/// How long an access key is cached. A removed key therefore keeps working for this long.
 pub const FRESH: Duration = Duration::from_secs(10);
 /// The maximum age of a cached key in cases where a new grant should take effect immediately.
 pub const VERY_FRESH: Duration = Duration::from_millis(100);
-/// The maximum age of a cached key that has its own root. Another directory can take over that root, and
-/// `publish` then empties the previous one.
+/// The maximum age of a cached access key that has its own root directory. Another directory can replace that
+/// root, and `eggsctl publish` then empties the previous one.
 const FRESH_ROOT: Duration = Duration::from_secs(1);
 const _: () = assert!(FRESH_ROOT.as_millis() < PUBLISH_PAUSE.as_millis());
-/// If the registry does not reply within this time, a cached key stays as it is (WI-10).
+/// If the registry does not reply within this time, the cached access key continues to be used (WI-10).
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of cached keys, because each client has connections to many hosts. The key that has been
 /// idle longest is evicted.
@@ -96,8 +96,8 @@ fn unknown(id: &str) -> S3Error {
     }
 }
 
-/// Returns since when the key's path has led to its root. Another directory may have taken the root's place,
-/// which changes the contents of all objects.
+/// Returns the time since which the access key's root path has led to its root directory. Another directory
+/// may have taken the root's place, which changes the contents of all objects.
 async fn rooted_at(client: &Client, key: &AccessKey) -> S3Result<Time> {
     if key.root == InodeId::ROOT {
         return Ok(Time::ZERO);
@@ -142,7 +142,7 @@ impl Callers {
         matches!(timeout(REGISTRY_TIMEOUT, asked).await, Ok(Ok(key)) if key.is_some() || self.root_key.is_none())
     }
 
-    /// Returns the caller with this key, as the registry knew it at most `age_max` ago.
+    /// Returns the caller with this access key, based on what the registry reported at most `age_max` ago.
     pub async fn caller(&self, id: &str, age_max: Duration) -> S3Result<Arc<Caller>> {
         let mut known = self.key(id, age_max).await?;
         if let Some(caller) = &known.caller {
@@ -177,8 +177,8 @@ impl Callers {
         Ok(client)
     }
 
-    /// Returns the identity with which a caller reads snapshots. A deleted file in a public directory is not
-    /// public (S3-8).
+    /// Returns the identity with which a caller reads snapshots. Unsigned requests use a separate identity,
+    /// because a deleted file in a public directory is not public (S3-8).
     pub async fn for_history(&self, caller: &Arc<Caller>) -> S3Result<Arc<Caller>> {
         if caller.key.key.id != ANONYMOUS {
             return Ok(Arc::clone(caller));
@@ -258,7 +258,7 @@ impl Callers {
     }
 }
 
-/// The key of a request that may take long.
+/// The access key of a long-running request, which is checked again while the request runs.
 #[derive(Debug, Clone)]
 pub struct KeyInUse {
     pub callers: Callers,
@@ -266,8 +266,8 @@ pub struct KeyInUse {
 }
 
 impl KeyInUse {
-    /// Fails if the key was removed. The cluster would not notice, because the key's pass belongs to its
-    /// user.
+    /// Fails if the access key was removed. The cluster would not notice, because requests carry the access
+    /// token (pass) of the key's user.
     pub async fn check(&self) -> S3Result<()> {
         self.callers.key(&self.id, FRESH).await.map(drop)
     }

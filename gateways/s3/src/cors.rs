@@ -27,7 +27,8 @@ pub struct Origins(pub Arc<[String]>);
 pub struct CrossOriginPage {
     origin: String,
     method: Method,
-    /// Unset if the request has failed before the rules of its bucket were read.
+    /// The parts of the response that the page may read. Unset if the request has failed before the CORS
+    /// rules of its bucket were read.
     sharing: OnceLock<CorsSharing>,
 }
 
@@ -83,14 +84,15 @@ pub fn preflight(page: Option<&CrossOriginPage>, asked: &HeaderMap) -> S3Result<
 }
 
 impl CrossOriginPage {
-    /// Applies the rules of a bucket. A change that S3 would have stopped at its preflight is refused here. A
-    /// form has no preflight.
+    /// Applies the CORS rules of a bucket. A modifying request that S3 would have stopped at its preflight is
+    /// refused here. A form upload has no preflight, so it is exempt.
     pub async fn obey_rules(&self, caller: &Caller, bucket: &str, form: Option<FromForm>) -> S3Result<()> {
         let name = Bytes::copy_from_slice(key::bucket(bucket).0.as_bytes());
         let directory = match caller.root.at(Time::ZERO).reach(vec![name], false).await {
             Ok(reached) if reached.depth == 1 => reached.metadata,
             Ok(_) => None,
-            // The caller may have a grant further down.
+            // Ignore a refusal to read the bucket's directory, because the caller may have a grant further
+            // down.
             Err(error) if error.refusal() == Some(Refusal::PermissionDenied) => None,
             Err(error) => return Err(error).s3(),
         };

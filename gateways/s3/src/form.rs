@@ -46,8 +46,8 @@ pub struct Receipt {
     url: String,
 }
 
-/// Reads a form up to its file, checks it, and makes `request` the `PutObject` that it stands for. Returns
-/// the file, which reports its failure to `outcome`.
+/// Reads a form up to its file, checks the form, and turns `request` into the equivalent `PutObject`. Returns
+/// the file as a body, which records any read failure in `outcome`.
 pub async fn begin(
     request: &mut Parts,
     mut body: Body,
@@ -69,7 +69,7 @@ pub async fn begin(
     let url = address.url_of(&key, &request.headers);
     request.method = Method::PUT;
     request.uri = Uri::try_from(address.path_of(&key)).map_err(|_| s3_error!(KeyTooLongError))?;
-    // The policy covers no header or parameter of the request (S3-1).
+    // Replace the request's own headers and parameters, because the form's policy covers none of them (S3-1).
     request.headers = headers(&form)?;
     request.headers.insert(CONTENT_LENGTH, left.min(*sizes.end()).into());
     request.extensions.insert(Query::from([]));
@@ -104,7 +104,7 @@ async fn authorize(form: &PostForm, callers: &Callers) -> S3Result<(Signer, Rang
     if !is_valid_signature(&signature, secret.expose()) {
         return Err(s3_error!(SignatureDoesNotMatch, "the signature does not match the form's policy"));
     }
-    // Some signers break the lines of base64.
+    // Remove whitespace, because some signers insert line breaks into the base64.
     let encoded = signature.policy.split_ascii_whitespace().collect::<String>();
     let json = BASE64.decode(encoded.as_bytes());
     let json = json.map_err(|_| s3_error!(InvalidPolicyDocument, "the policy is not base64"))?;
@@ -218,7 +218,7 @@ impl http_body::Body for FormFileBody {
             Ok(bytes) => return Poll::Ready(bytes.map(|bytes| Ok(Frame::data(bytes)))),
             Err(error) => error,
         };
-        // If the connection has failed, that is the better reason.
+        // Keep an earlier connection failure, because it explains the error better.
         let mut outcome = self.outcome.lock();
         if !matches!(*outcome, Some(Err(_))) {
             *outcome = Some(Err(error));

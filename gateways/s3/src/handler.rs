@@ -55,7 +55,8 @@ impl S3RequestHandler {
         let domains = Domains(settings.domains.as_slice().into());
         let origins = Origins(settings.cors_origins.as_slice().into());
         let mut builder = S3ServiceBuilder::new(Operations::new(budget.clone(), origins.clone(), settings));
-        // This service sees no signatures, but `s3s` checks access only if it has keys.
+        // This service sees no signatures, but `s3s` runs the access check only if it is given a source of
+        // access keys.
         builder.set_auth(callers.clone());
         builder.set_access(GatewayAccessCheck {
             callers: callers.clone(),
@@ -143,7 +144,8 @@ impl S3RequestHandler {
             parts.extensions.insert(self.callers.signer(&id));
         }
         if parts.extensions.get().is_some_and(|query| rewrite::has_xml(&parts, query)) {
-            // A caller without rights must not take memory (S3-5).
+            // Check permission before buffering the body, because a caller without rights must not use up
+            // memory (S3-5).
             let Signer(id) = parts.extensions.get().ok_or_else(|| s3_error!(AccessDenied))?;
             permitted(&self.callers, id, ANY_CHANGE).await?;
             let (xml, reserved) = rewrite::xml(&parts.headers, body, &self.budget).await?;
@@ -220,7 +222,7 @@ fn is_form(request: &Parts) -> bool {
     request.method == Method::POST && types.any(|kind| guard::is_form(kind.as_bytes()))
 }
 
-/// Refuses what `s3s` must not see (S3-1), and tells the body what to check (S3-5).
+/// Refuses requests that must not reach `s3s` (S3-1), and configures the checks on the request's body (S3-5).
 fn guard(mut parts: Parts, mut body: Guarded, exchange: &RequestExchange) -> S3Result<Request<Body>> {
     let query: Query =
         form_urlencoded::parse(parts.uri.query().unwrap_or_default().as_bytes()).into_owned().collect();

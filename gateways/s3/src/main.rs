@@ -23,7 +23,8 @@ async fn serve(args: GatewayArgs, stop: CancellationToken) -> anyhow::Result<()>
         (Some(_), _) if gateway.has_root_key() => {
             anyhow::bail!("--s3-access-key needs --secret-file instead of a login")
         }
-        // The login wins, because hosts often have `EGGS_SECRET_FILE` set for other programs.
+        // The login takes precedence over the secret, because hosts often have `EGGS_SECRET_FILE` set for
+        // other programs.
         (Some(file), _) => {
             let mut login = Login::load(file)?;
             login.addresses = with_remembered(&login.addresses);

@@ -41,10 +41,10 @@ use crate::sums::text;
 /// How long a request waits for memory, or for its turn to list. SDKs give up after a minute without a
 /// response, but retry after `SlowDown`.
 pub const WAIT_MAX: Duration = Duration::from_secs(45);
-/// In this region of S3, buckets have no location, and can be created again.
+/// In this S3 region, buckets report no location, and creating a bucket that already exists succeeds.
 pub const FIRST_REGION: &str = "us-east-1";
-/// Maximum number of concurrent listings. Each holds a few pages of entries, and must not have to wait for
-/// long transfers.
+/// Maximum number of concurrent listings, each of which has a few pages of entries in memory. Listings have
+/// their own limit so that they do not wait for long transfers.
 const LISTS_MAX: usize = 32;
 
 /// The decoded parameters of a request.
@@ -148,8 +148,8 @@ impl OperationContext {
         }
     }
 
-    /// Sets a header of the response. Leaves out a value that no header can carry, which only another program
-    /// can have stored.
+    /// Sets a response header. A value that is not valid in a header is omitted. Only a program other than
+    /// this gateway can have stored such a value.
     fn set_header(&mut self, name: &'static str, value: &str) {
         if let Ok(value) = HeaderValue::from_str(value) {
             self.response_headers.insert(HeaderName::from_static(name), value);

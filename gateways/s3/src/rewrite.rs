@@ -33,15 +33,15 @@ const READ_HEADERS: [HeaderName; 5] = [
     header::IF_UNMODIFIED_SINCE,
     header::RANGE,
 ];
-/// Parameters that are hidden from the parser. The signatures are already verified, and operations read the
-/// last one from the [`Query`].
+/// Query parameters that are hidden from the parser. The signatures are already verified, and operations read
+/// `response-expires` from the [`Query`].
 const HIDDEN_PARAMETERS: [&str; 3] = ["Signature", "X-Amz-Signature", "response-expires"];
 
 /// The parts of a request that are passed to the operation but hidden from the parser.
 #[derive(Debug, Clone, Default)]
 pub struct HiddenRequestParts {
     pub headers: HeaderMap,
-    /// The bucket of a copy's source, if the header was given a substitute name.
+    /// The real source bucket of a copy, if its name was replaced in the `x-amz-copy-source` header.
     pub source_bucket: Option<Box<str>>,
 }
 
@@ -91,7 +91,7 @@ fn hide_parameters(uri: &mut Uri) -> S3Result<()> {
     Ok(())
 }
 
-/// Whether the body of a request is XML, if it has one. All such operations change something.
+/// Whether the body of a request is XML, if it has one. No read-only operation has an XML body.
 pub fn has_xml(request: &Parts, query: &Query) -> bool {
     let has_key = request.extensions.get::<BucketAddress>().is_some_and(|address| address.has_key);
     match request.method {

@@ -28,10 +28,10 @@ pub struct RootKeyArgs {
     /// File that contains this access key
     #[arg(long, env = "EGGS_S3_ACCESS_KEY_FILE", value_name = "FILE")]
     s3_access_key_file: Option<PathBuf>,
-    /// File that contains its secret
+    /// File that contains the access key's secret
     #[arg(long, env = "EGGS_S3_SECRET_KEY_FILE", value_name = "FILE")]
     s3_secret_key_file: Option<PathBuf>,
-    /// Buckets for that key, created at each start if they are missing
+    /// Buckets for the access key, created at each start if they are missing
     #[arg(long, env = "EGGS_S3_BUCKETS", value_name = "NAME,…", value_delimiter = ',')]
     s3_buckets: Vec<String>,
 }

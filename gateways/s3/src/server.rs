@@ -29,7 +29,7 @@ use crate::callers::{ANONYMOUS, Callers};
 use crate::handler::S3RequestHandler;
 use crate::root_key::{InstalledRootKey, RootKey};
 
-/// Further connections wait in the queue of the kernel.
+/// Maximum number of open connections. Further connections wait in the kernel's queue.
 const CONNECTIONS_MAX: usize = 1024;
 /// The size of a connection's read buffer, which also limits the head of a request.
 const BUFFER_BYTES: usize = 128 << 10;
@@ -138,8 +138,8 @@ impl Gateway {
         }
     }
 
-    /// Serves until `stop`. `client` has a gateway's login or the cluster secret, and is only asked for
-    /// access keys.
+    /// Serves S3 requests until `stop` is cancelled. `client` has a gateway's login or the cluster secret,
+    /// and is used only to look up access keys.
     pub fn serve(self, client: Client, stop: CancellationToken) -> BoxFuture<'static, ()> {
         self.install_and_serve(client, stop, None)
     }

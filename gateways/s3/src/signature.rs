@@ -1,6 +1,7 @@
-//! The first of a request's two passes through `s3s`: it verifies the signature, and parses nothing else.
+//! Verifies a request's signature, and parses nothing else. This is the first of the request's two passes
+//! through `s3s`.
 //!
-//! A signature covers the request as it was sent, so `rewrite` can only work after this.
+//! A signature covers the request as it was sent, so `rewrite` can only run afterwards.
 
 use http::header::AUTHORIZATION;
 use http::{Extensions, HeaderMap, Method, Request, Response, Uri};

@@ -1,4 +1,5 @@
-//! The MD5 and the checksums of a body, and what its request claims about them (S3-4).
+//! Computes the MD5 and the checksums of a body, and parses the values that its request declares for them
+//! (S3-4).
 
 use crc_fast::CrcAlgorithm;
 use data_encoding::{BASE64, HEXLOWER, HEXLOWER_PERMISSIVE};
@@ -58,15 +59,16 @@ impl Claims {
         Ok(Claims { md5, algorithm, value, is_trailing: trailer.is_some() })
     }
 
-    /// Returns the claims about a body that neither `s3s` nor the operations verify: the checksums of XML,
-    /// and a SHA-256 that is not part of a signature.
+    /// Returns the declared checksums of a body that neither `s3s` nor the operations verify: the checksums
+    /// of an XML body, and a SHA-256 that is not part of a signature.
     pub fn unverified(request: &Parts, query: &Query, signing: Signing) -> S3Result<Vec<Claims>> {
         let has = |parameter| query.iter().any(|(name, _)| name == parameter);
         let mut all = Vec::new();
         if has_xml(request, query) && !has("uploadId") && !has("uploads") {
             all.push(Claims::of(&request.headers)?);
         } else if has_xml(request, query) {
-            // The other checksums of such a request describe the object, not the body.
+            // In a multipart upload request, the checksums other than the MD5 describe the object, not the
+            // body.
             all.push(Claims { md5: Claims::of(&request.headers)?.md5, ..Claims::default() });
         }
         if let (Signing::Anonymous | Signing::Url, Some(hex)) =

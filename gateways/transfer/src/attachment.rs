@@ -1,4 +1,4 @@
-//! How `cache serve` and the dashboard label a download.
+//! Chooses the `Content-Type` of a download from `cache serve` or the dashboard.
 
 use eggs_client::FileReader;
 use eggs_s3_core::media_type;

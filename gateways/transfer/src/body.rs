@@ -16,7 +16,7 @@ use crate::{Error, Result};
 /// How long a client may go without sending or reading.
 pub const SILENCE_MAX: Duration = Duration::from_secs(60);
 
-/// Measures how long something has been pending.
+/// Measures how long a polled operation has been pending without progress.
 #[derive(Debug, Default)]
 pub struct IdleTimer(Option<Pin<Box<Sleep>>>);
 
@@ -54,7 +54,7 @@ pub struct RequestBody<B> {
 }
 
 impl<B: Body<Data = Bytes> + Unpin> RequestBody<B> {
-    /// Takes the body of a request of any version of HTTP.
+    /// Wraps the body of a request of any HTTP version.
     pub fn of(request: Request<B>) -> Self {
         let header = request.headers().get(CONTENT_LENGTH);
         let end = match header.and_then(|length| length.to_str().ok()?.parse().ok()) {
@@ -65,7 +65,7 @@ impl<B: Body<Data = Bytes> + Unpin> RequestBody<B> {
         RequestBody { end, ..RequestBody::of_http1(request.into_body()) }
     }
 
-    /// Takes a body from a port that speaks only HTTP/1.
+    /// Wraps a body that was received on a port that speaks only HTTP/1.
     pub fn of_http1(body: B) -> Self {
         RequestBody { body, end: BodyEndCheck::Framing, received_bytes: 0, silence: IdleTimer::default() }
     }

@@ -13,8 +13,8 @@ use tokio::time::timeout;
 
 use crate::{Error, Result};
 
-/// A request may use this much without a reservation, so small requests never queue behind large ones. The
-/// port's limits on connections and streams bound their total.
+/// A request may use this much memory without a reservation, so small requests never queue behind large ones.
+/// The port's limits on connections and streams bound the total of this unreserved memory.
 const FREE_BYTES: u64 = 128 << 10;
 /// The span length of a new file while memory is scarce.
 const SHORT_SPAN_BYTES: u64 = 8 << 20;
@@ -28,7 +28,7 @@ pub struct HttpTransferBudget {
     gauge: Option<&'static str>,
 }
 
-/// Memory that a request may use while it holds this.
+/// A memory reservation for a request, which is released when this value is dropped.
 #[derive(Debug, Default)]
 pub struct Reserved {
     permits: Mutex<Vec<OwnedSemaphorePermit>>,

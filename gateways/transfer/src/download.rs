@@ -1,7 +1,7 @@
-//! A range of a file as the body of a response.
+//! Streams a range of a file as the body of a response.
 //!
-//! A gateway takes the chunks of [`with_read_ahead`] or [`on_demand`], adds its own checks to that stream,
-//! and calls [`begin`] before it sends a status.
+//! A gateway gets a stream of chunks from [`with_read_ahead`] or [`on_demand`], adds its own checks to that
+//! stream, and calls [`begin`] before it sends a status.
 
 use std::ops::Range;
 use std::pin::pin;
@@ -106,7 +106,7 @@ impl ReadAhead {
         Ok(ReadAhead { stream, length, ahead, stripe, budget, reserved })
     }
 
-    /// Doubles the read-ahead if the client has had to wait for the cluster.
+    /// Returns the next chunk, and doubles the read-ahead if the client has had to wait for the cluster.
     async fn next(&mut self) -> eggs_client::Result<Option<Bytes>> {
         let next = {
             let mut next = pin!(self.stream.next());
@@ -126,7 +126,7 @@ impl ReadAhead {
     }
 }
 
-/// Makes `bytes` keep their reservation until they are dropped.
+/// Attaches a memory reservation to `bytes`, so that it lasts until they are dropped.
 fn holding(bytes: Bytes, reserved: Arc<Reserved>) -> Bytes {
     Bytes::from_owner(Holding { bytes, _reserved: reserved })
 }

@@ -30,8 +30,8 @@ impl Selection {
         Selection { range: 0..file.size(), status: StatusCode::OK, headers }
     }
 
-    /// Selects what the headers of a request ask for. If `If-Range` names another version, that is the whole
-    /// file.
+    /// Selects the byte range that a request's headers ask for, or the whole file if `If-Range` names another
+    /// version.
     pub fn of(file: &FileReader, request: &HeaderMap) -> Result<Selection, Unsatisfiable> {
         let whole = Selection::whole(file);
         let size = file.size();

@@ -1,22 +1,22 @@
-//! Marks a tree as an area, or clears the marks, in waves of requests that can be sent concurrently (ADR
-//! 0055).
+//! Marks the inodes of a tree as belonging to an access area, or clears those marks, in waves of requests
+//! that can be sent concurrently (ADR 0055).
 //!
-//! A pass works from the top down. An inode that is moved in the meantime can go from the unvisited part to
-//! the visited part, so passes are repeated until one changes nothing. A janitor that exits leaves no state
-//! other than the marks, and the next janitor starts at the top.
+//! Each traversal (pass) works from the top down. An inode that is moved in the meantime can go from the
+//! unvisited part to the visited part, so traversals are repeated until one changes nothing. A janitor that
+//! exits leaves no state other than the marks, and the next janitor starts at the top.
 
 use std::ops::Range;
 
 use eggs_proto::limits::MARK_ITSELF;
 use eggs_proto::pb;
 
-/// Maximum number of steps in one wave.
+/// Maximum number of marking requests that are sent concurrently, as one wave.
 const WAVE: usize = 64;
-/// Maximum number of passes in one check. Writers may keep publishing files that need a check, but those
-/// files have their own marks.
+/// Maximum number of traversals in one check of an access area. Writers may keep publishing files that need a
+/// check, but those files have their own area marks.
 const CHECKS_MAX: u32 = 8;
 
-/// The work on one area.
+/// The progress of marking, clearing or checking the tree of one access area.
 #[derive(Debug)]
 pub struct Marking {
     top: pb::MarkArea,
@@ -33,24 +33,27 @@ impl Marking {
         Marking { top, steps: Vec::new(), has_changed: true, passes: 0 }
     }
 
-    /// Creates passes over an already marked tree, which report references that reach outside it (ADR 0077).
+    /// Starts a check of an access area's already marked tree, which reports references that reach outside
+    /// the tree (ADR 0077).
     pub fn checking(area: &pb::Area) -> Marking {
         let top =
             pb::MarkArea { inode: area.directory, area: area.number, checks: true, ..Default::default() };
         Marking { top, ..Marking::new(area) }
     }
 
-    /// Returns the next steps, or an empty list at the end. Each must be passed to [`Marking::answered`], in
-    /// order, before the next call.
+    /// Returns the next marking requests, or an empty list when the work is done. Each must be passed to
+    /// [`Marking::answered`], in order, before the next call.
     pub fn next_wave(&mut self) -> Vec<pb::MarkArea> {
         let may_pass = !self.top.checks || self.passes < CHECKS_MAX;
         if self.steps.is_empty() && may_pass && std::mem::take(&mut self.has_changed) {
-            // Files that 0.3.0 has marked are open without a check, so the first pass examines all files.
+            // Files that version 0.3.0 has marked are accessible in the area without having been checked, so
+            // the first traversal examines all files.
             self.top.checks_all = self.top.checks && self.passes == 0;
             self.passes += 1;
             self.steps.push(self.top.clone());
         }
-        // A directory is cleared only after the steps that were added after it, which are those below it.
+        // A directory's area mark is cleared only after the steps for everything below it, which were pushed
+        // later.
         let above =
             self.steps.iter().rev().skip(1).take(WAVE - 1).take_while(|step| step.cursor != MARK_ITSELF);
         self.steps.split_off(self.steps.len().saturating_sub(1 + above.count()))
@@ -67,8 +70,8 @@ impl Marking {
     }
 }
 
-/// Returns the number of the marking for which an area is now due to be checked. An area from 0.3.0 has no
-/// marking count.
+/// Returns the sequence number of the marking that must now be checked in an access area, if any. An area
+/// from version 0.3.0 has no count of markings.
 pub fn marking_to_check(area: &pb::Area) -> Option<u32> {
     Some(area.markings.max(1))
         .filter(|&marking| area.state() == pb::AreaState::Marked && area.checked < marking)

@@ -11,8 +11,8 @@ use eggs_proto::{Time, pb};
 use crate::collect::Sum;
 use crate::throttle::Rate;
 
-/// Work that finishes sooner than this is not counted, so that a cluster that keeps up reads its entries only
-/// once.
+/// The backlog is counted only once collection has run this long, so that a cluster that keeps up reads its
+/// deleted entries only once.
 const COUNT_AFTER: Duration = Duration::from_secs(2);
 /// The delay before the next count, as a multiple of how long the last count took.
 const RECOUNT_FACTOR: u32 = 32;
@@ -25,10 +25,10 @@ const RECOUNT_MIN: Duration = Duration::from_secs(10);
 pub struct Backlog {
     /// When the next count begins. `None` while the collector has no work.
     count_at: Option<Time>,
-    /// The last complete count, minus what has been removed since.
+    /// The backlog according to the last complete count, minus the entries removed since.
     counted: Option<Sum>,
     counting: Option<BacklogCount>,
-    /// Entries per second, since the work began or continued.
+    /// Entries removed per second, since collection began or resumed.
     rate: Option<Rate>,
 }
 
@@ -65,7 +65,7 @@ impl Backlog {
         self.count_at = self.count_at.map(|at| at.min(soon));
     }
 
-    /// Begins a count, if it is time for one.
+    /// Starts counting the backlog if a count is due, and returns whether it started.
     pub fn begin_count(&mut self, now: Time) -> bool {
         let begins = self.count_at.is_some_and(|at| at <= now);
         if begins {
@@ -101,7 +101,8 @@ impl Backlog {
     /// Records that the collector has removed an entry.
     pub fn removed(&mut self, bytes: u64, now: Time) {
         if self.counted.is_some_and(|counted| counted.entries == 1) {
-            // If the work continues, more has become due since the count.
+            // This is the last counted entry. If collection continues, more entries have become due since the
+            // count.
             self.outdate(now);
         }
         let counting = self.counting.as_mut().map(|count| &mut count.due);

@@ -1,9 +1,9 @@
-//! Decides which dead entries of a directory are removed, and how long the others stay.
+//! Decides which deleted entries of a directory are removed, and how long the others are retained.
 //!
-//! An entry is removed once neither policies nor snapshots keep it. Policies stop keeping it when its time is
-//! over (`keep`), or when its name has enough newer versions (`versions`). Snapshots keep it if it was
-//! visible at their instants. Under `versioning`, a version also stays for `noncurrent`. The collector, its
-//! dry run, `stat` and the simulation all call the same function.
+//! An entry is removed once neither policies nor snapshots retain it. Policies stop retaining it when its
+//! retention period is over (`keep`), or when its name has enough newer versions (`versions`). A snapshot
+//! retains it if it was visible at the snapshot's time. Under `versioning`, a version is also retained for
+//! the `noncurrent` period. The collector, its dry run, `stat` and the simulation all call the same function.
 
 mod rest;
 mod resume;
@@ -20,7 +20,7 @@ pub use eggs_client_core::retention::Verdict;
 pub use rest::VisitCooldowns;
 pub use resume::{PreviousVisit, PreviousVisits, Window};
 
-/// A directory is revisited no sooner than after 1/32 of the time for which it keeps entries. An entry is
+/// The collector revisits a directory no sooner than after 1/32 of its retention period. An entry is
 /// therefore read a few dozen times, and is removed slightly late.
 const PARTS: u64 = 32;
 const HOUR: u64 = 3600 * 1_000_000_000;
@@ -28,9 +28,11 @@ const DAY: u64 = 24 * HOUR;
 /// The longest time between two visits to a directory, because policies above it may change, and it may be
 /// moved.
 const VISIT_MAX: u64 = 30 * DAY;
-/// A visit leaves no [`Outcome`] if this many different snapshots keep its entries (JA-5).
+/// A collector visit produces no reusable [`Outcome`] if this many different snapshots retain the directory's
+/// entries (JA-5).
 const HOLDERS_MAX: usize = 64;
-/// A visit that has postponed more entries than this cannot be resumed from (JA-5).
+/// If a collector visit has postponed the removal of more entries than this, the next visit cannot resume
+/// from it (JA-5).
 const POSTPONED_MAX: usize = 1024;
 
 /// Returns the distinct instants of snapshots, in order. Many snapshots share an instant.
@@ -39,7 +41,7 @@ pub fn instants(pins: &[Pin]) -> Vec<u64> {
     instants.into_iter().collect()
 }
 
-/// Dead entries, and the bytes of the files that they own.
+/// A number of deleted entries, and the total size of the files that they own.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Sum {
     pub entries: u64,
@@ -59,13 +61,14 @@ impl Sum {
     }
 }
 
-/// Maximum number of directories whose sums are remembered (JA-5).
+/// Maximum number of directories for which the amount of data retained by snapshots is remembered (JA-5).
 const SUMS_MAX: usize = 1 << 16;
 
 /// How much data only snapshots keep in each directory, as of the last visit to it.
 #[derive(Debug, Default)]
 pub struct Pinned {
-    /// Each directory's sum, with the time of its next visit in the form that `Visited` takes.
+    /// The data that only snapshots retain in each directory, with the time of the directory's next visit as
+    /// the `Visited` request expects it.
     directories: BTreeMap<InodeId, (Sum, Time)>,
     total: Sum,
 }
@@ -97,7 +100,7 @@ impl Pinned {
     }
 }
 
-/// A visit's findings about the entries that stay.
+/// The findings of a collector visit about the deleted entries that a directory retains.
 #[derive(Debug, Clone)]
 pub struct Outcome {
     /// The retention rule, without its snapshots.
@@ -107,7 +110,7 @@ pub struct Outcome {
     changes_at: Time,
     last_death: Time,
     pinned: Sum,
-    /// The entries are read again at this time in any case.
+    /// When this outcome expires, and the entries are read again even if nothing has changed.
     ends_at: Time,
 }
 
@@ -117,14 +120,14 @@ impl Outcome {
     }
 }
 
-/// A visit to all dead entries of one directory. The entries must be passed in order of name and time of
-/// death.
+/// A visit by the collector to all deleted entries of one directory. The entries must be passed in order of
+/// name and deletion time.
 #[derive(Debug)]
 pub struct Visit {
     rule: Rule,
     now: Time,
-    /// The most recent dead entries of the current name, for which the number of newer versions is not known
-    /// yet.
+    /// The most recent deleted entries of the current name, for which the number of newer versions is not
+    /// known yet.
     waiting: VecDeque<Entry>,
     /// Maximum length of `waiting`, which is the most versions that any policy counts.
     versions_max: usize,
@@ -133,18 +136,19 @@ pub struct Visit {
     /// The earliest time at which a policy or a snapshot stops keeping entries. The next visit happens no
     /// later than this.
     changes_at: Time,
-    /// The latest death so far.
+    /// The latest deletion time among the entries read so far.
     last_death: Time,
     /// The snapshots that keep entries.
     holders: Vec<Pin>,
     pub pinned: Sum,
-    /// The death times and targets of entries that were due but are still there.
+    /// The deletion times and target inodes of entries that were due for removal but still exist.
     postponed: BTreeSet<(u64, u64)>,
     /// Whether there may be more postponed entries than `postponed` lists.
     has_postponed_more: bool,
-    /// Number of entries that stay.
+    /// Number of deleted entries that are retained.
     staying: u64,
-    /// Whether some entries stay only as versions, or because they are locked or lead to versions.
+    /// Whether some deleted entries are retained only because they are object versions, are locked, or are
+    /// directories that lead to versions.
     has_versions: bool,
     /// The previous visit, if this visit reads only the names whose verdict may have changed since then.
     follows: Option<PreviousVisit>,
@@ -210,12 +214,13 @@ impl Visit {
         resumes
     }
 
-    /// Takes the next entry. Returns the entries that could be judged now.
+    /// Adds the next deleted entry. Returns the entries whose retention could now be decided, with their
+    /// verdicts.
     pub fn entry(&mut self, entry: Entry) -> Vec<(Entry, Verdict)> {
         let is_next_name = self.waiting.back().is_some_and(|last| last.name != entry.name);
         let mut judged = if is_next_name { self.end() } else { Vec::new() };
         self.last_death = self.last_death.max(Time(entry.died_at));
-        // No instant shows a delete marker, so `versions` does not count it.
+        // A delete marker is not visible at any point in time, so the `versions` policy does not count it.
         if entry.state().is_marker {
             judged.push(self.judge(slim(entry), 0));
             return judged;
@@ -255,8 +260,8 @@ impl Visit {
         (entry, verdict)
     }
 
-    /// Notes that only a snapshot keeps an entry. The caller does this for the names on the way to a snapshot
-    /// (GC-9).
+    /// Records that only a snapshot retains an entry. The caller does this for the names of a snapshot's
+    /// ancestor directories (GC-9).
     pub fn pin(&mut self, entry: &Entry, pin: &Pin) {
         self.changes_at = self.changes_at.min(pin_ends(pin));
         self.pinned.add(size(entry));
@@ -271,8 +276,8 @@ impl Visit {
         self.has_postponed_more = true;
     }
 
-    /// Notes that an entry was due and could not be removed yet: a reader holds it, or its inode has an older
-    /// name.
+    /// Records that an entry was due but could not be removed yet, because a reader keeps its file alive, or
+    /// its inode has an older name.
     pub fn postpone_entry(&mut self, entry: &Entry) {
         if self.postponed.len() >= POSTPONED_MAX {
             return self.postpone();
@@ -281,8 +286,9 @@ impl Visit {
         self.postponed.insert((entry.died_at, entry.target));
     }
 
-    /// Notes that a removed directory was due, and still has dead entries (GC-7). Versions there may stay
-    /// forever, so under versioning this does not trigger an early revisit.
+    /// Records that a deleted directory was due for removal, but still contains deleted entries (GC-7).
+    /// Object versions in it may be retained forever, so under versioning this does not trigger an early
+    /// revisit.
     pub fn filled(&mut self, entry: &Entry) {
         if self.rule.noncurrent.times().all(|said| said.ends <= self.now) {
             return self.postpone_entry(entry);
@@ -290,14 +296,14 @@ impl Visit {
         self.keep_for_versions();
     }
 
-    /// Notes that an entry which was due stays, because it leads to versions.
+    /// Records that an entry which was due for removal is retained, because it leads to object versions.
     pub fn keep_for_versions(&mut self) {
         self.staying += 1;
         self.has_versions = true;
     }
 
-    /// Returns the time before which an entry must have died to be removable. The verdicts on such entries do
-    /// not depend on the other entries.
+    /// Returns the time before which an entry must have been deleted to be removable. The verdicts on such
+    /// entries do not depend on the other entries.
     pub fn due_before(&self) -> Time {
         if self.rule.counts_versions(self.now) {
             return self.now.next();
@@ -305,9 +311,9 @@ impl Visit {
         self.rule.kept_here_since(self.now).min(Time(self.now.0.saturating_sub(self.rule.grace_ns))).next()
     }
 
-    /// Returns the death time from which the rest of the visit may skip entries. Entries that stay matter
-    /// only for scheduling the next visit, and in a busy directory the first few already make that as early
-    /// as possible. Entries that died after the visit began are left to the next one, so that a writer cannot
+    /// Returns the deletion time from which the rest of the visit may skip entries. Retained entries matter
+    /// only for scheduling the next visit, and in a busy directory the first few already schedule it as early
+    /// as possible. Entries deleted after this visit began are left to the next one, so that a writer cannot
     /// keep a visit from finishing.
     pub fn skips_since(&self) -> Time {
         if self.next() == self.soonest() { self.due_before() } else { self.now.next() }
@@ -366,7 +372,7 @@ fn slim(mut entry: Entry) -> Entry {
 /// unknown.
 pub fn size(entry: &Entry) -> u64 {
     let owns_file = entry.owned && !InodeId(entry.target).is_directory();
-    // The space of a file with hard links is not freed while it has a name.
+    // The space of a hard-linked file is not freed while any of its links remains.
     let stays = |found: &Attributes| {
         InodeId(entry.target).is_link() && found.linked.is_some_and(|linked| linked.names > 0)
     };
@@ -377,15 +383,15 @@ pub fn size(entry: &Entry) -> u64 {
         .map_or(entry.size, |file| file.own_size.unwrap_or(file.size))
 }
 
-/// Whether collection must wait for a transaction that has been under way for half the grace. It may have
-/// moved a directory whose row still names the old parent.
+/// Whether collection must wait for a transaction that has been running for half the grace period. The
+/// transaction may have moved a directory whose row still names the old parent.
 pub fn has_to_wait(transactions: &[TransactionInfo], now: Time, grace_ns: u64) -> bool {
     let begun_before = now.0.saturating_sub(grace_ns / 2);
     transactions.iter().any(|transaction| !transaction.finished && transaction.started_at < begun_before)
 }
 
-/// Whether an entry of a directory is removed by the coordinator, because it owns an inode of another shard.
-/// Below level 3, shards also leave their own directories to the coordinator.
+/// Whether removing a directory entry needs the coordinator, because the entry owns an inode on another
+/// shard. Below feature level 3, the coordinator also removes entries that own a directory on the same shard.
 pub fn takes_transaction(directory: InodeId, entry: &Entry, level: u32) -> bool {
     let target = InodeId(entry.target);
     entry.owned

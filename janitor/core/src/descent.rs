@@ -1,10 +1,10 @@
 //! The order in which the collector visits directories, so that a deleted tree is removed in one round
 //! (GC-11).
 //!
-//! The name of a deleted directory can be removed only when that directory has no dead entries left (GC-7).
-//! When a visit finds such a name due, the collector therefore visits that directory next, regardless of when
-//! its own visit was scheduled. If that leaves it empty, the collector visits the parent again. Several
-//! visits may be in progress at the same time.
+//! The name of a deleted directory can be removed only when that directory contains no more deleted entries
+//! (GC-7). When a visit finds such a name due for removal, the collector therefore visits that directory
+//! next, regardless of when its own visit was scheduled. If that visit empties the directory, the collector
+//! visits the parent again. Several visits may be in progress at the same time.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,14 +19,14 @@ const FILLED_MAX: usize = 1 << 16;
 /// The entries that remain after a visit to a directory.
 #[derive(Debug, Default)]
 pub struct Left {
-    /// Whether the visit removed all dead entries.
+    /// Whether the visit removed all deleted entries of the directory.
     pub is_empty: bool,
     filled: BTreeSet<InodeId>,
 }
 
 impl Left {
-    /// Records that the name of a deleted directory is due, but stays because that directory has dead
-    /// entries.
+    /// Records that the name of a deleted directory is due for removal, but remains because that directory
+    /// still contains deleted entries.
     pub fn filled(&mut self, directory: InodeId) {
         if self.filled.len() < FILLED_MAX {
             self.filled.insert(directory);
@@ -40,24 +40,25 @@ struct DescentNode {
     parent: Option<InodeId>,
     /// The child directories.
     children: Vec<InodeId>,
-    /// Number of children that are not done.
+    /// Number of child directories that the collector has not finished.
     waits_for: usize,
     /// Whether a child has become empty since the last visit.
     looks_again: bool,
-    /// Whether the directory is empty, set once it is done.
+    /// Whether the directory is empty, or `None` until the collector has finished with it.
     done: Option<bool>,
 }
 
-/// The directories of one round.
+/// The directories that the collector visits in one round, and their order.
 #[derive(Debug)]
 pub struct Descent {
     nodes: BTreeMap<InodeId, DescentNode>,
-    /// The directories that are ready, as a stack, so that one tree is finished before another is started.
+    /// The directories that are ready to be visited, as a stack, so that one tree is finished before another
+    /// is started.
     ready: Vec<InodeId>,
 }
 
 impl Descent {
-    /// Begins with these directories, in their order.
+    /// Starts a collection round that visits these directories in the given order.
     pub fn new(directories: impl IntoIterator<Item = InodeId>) -> Descent {
         let mut nodes = BTreeMap::new();
         let is_new = |directory: &InodeId| nodes.insert(*directory, DescentNode::default()).is_none();

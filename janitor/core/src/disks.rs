@@ -70,7 +70,7 @@ impl Disk {
         flags::writable(self.flags) && !self.read_only
     }
 
-    /// Bytes that are not available.
+    /// The disk's capacity minus its available bytes.
     pub fn filled_bytes(&self) -> u64 {
         self.capacity_bytes.saturating_sub(self.available_bytes)
     }
@@ -104,8 +104,8 @@ impl Disks {
         self.drives.get(&disk).copied().unwrap_or(disk)
     }
 
-    /// Whether each of these new blocks has the span's class and a drive of its own, in a failure domain that
-    /// the span can lose.
+    /// Whether each new block in `placed` has the span's storage class and a drive of its own, in a failure
+    /// domain whose loss the span can survive.
     pub fn keeps_apart(&self, span: &pb::Span, placed: &[pb::PlacedBlock]) -> bool {
         let Some(pb::Blocks { blocks, parity, .. }) = &span.blocks else { return false };
         let mut holders = blocks.iter().map(|block| block.block_service).collect::<Vec<_>>();
@@ -129,7 +129,8 @@ impl Disks {
         blocks.iter().filter(|block| self.drive(block.block_service) == self.drive(disk)).count()
     }
 
-    /// Returns the shape of a span, or `None` if it has no blocks on disks.
+    /// Returns the shape of a span (its layout and how its blocks are spread), or `None` if it has no blocks
+    /// on disks.
     pub fn shape(&self, span: &pb::Span) -> Option<pb::Shape> {
         let domain_of = |disk| self.get(BlockServiceId(disk)).map(|disk| &disk.failure_domain);
         spread::shape_on_drives(span, domain_of, |disk| self.drive(disk)).map(|(shape, _)| shape)
@@ -168,8 +169,8 @@ impl Disks {
         self.all.is_empty()
     }
 
-    /// Returns whether, since this state was captured, another disk must be emptied, or a disk that was being
-    /// emptied is gone. Different spans are then the most at risk.
+    /// Returns whether `now` has an additional disk to be emptied, or has lost a disk that was being emptied
+    /// in `self`. Either changes which spans are most at risk.
     pub fn are_overtaken(&self, now: &Disks) -> bool {
         now.to_be_emptied().any(|id| {
             let was = self.get(id).filter(|disk| disk.to_be_emptied()).map(Disk::presence);

@@ -1,13 +1,13 @@
 //! Controls how hard the collector works (GC-10).
 //!
-//! All shards of a host wait while one of them reads or removes dead entries. The collector therefore starts
-//! with short steps and long pauses, which clients do not notice. Writers do not pause, however, and one
-//! writer can create dead entries much faster than that. For every interval by which the collector is late,
-//! it doubles its effort: first its share of the time and the length of its steps, then the number of
-//! concurrent steps.
+//! All shards of a host wait while one of them reads or removes deleted entries. The collector therefore
+//! starts with small requests (steps) and long pauses, which clients do not notice. Writers do not pause,
+//! however, and one writer can create deleted entries much faster than they are then removed. For every
+//! interval by which the collector is late, it doubles its effort: first its share of the time and the size
+//! of its steps, then the number of concurrent steps.
 //!
 //! Lateness alone would let the effort drop to the minimum whenever the collector has caught up, and the
-//! writer would get ahead again. [`Momentum`] therefore keeps the effort that the last rounds needed.
+//! writer would get ahead again. [`Momentum`] therefore retains the effort that the last rounds needed.
 
 use std::time::Duration;
 
@@ -16,12 +16,14 @@ use eggs_proto::{Time, pb};
 
 /// The share of the time that the collector works while it is not late.
 const BUSY_PERCENT_MIN: u32 = 5;
-/// Minimum number of entries in a step. In much shorter steps, the request costs more than its entries.
+/// Minimum number of entries in one removal request (step). With far fewer, the request's overhead would
+/// exceed the cost of its entries.
 const STEP_ENTRIES_MIN: usize = 32;
-/// After this many doublings, steps are as long as requests can be, and further doublings add steps.
+/// After this many doublings of the collector's effort, its requests (steps) have their maximum size, and
+/// further doublings add concurrent requests.
 const DOUBLINGS_OF_STEPS: u32 = (BATCH_OPS_MAX / STEP_ENTRIES_MIN).ilog2();
-/// Limits the effort to 16 concurrent steps on a host. Clients wait behind them, and the janitor holds their
-/// entries in memory (JA-5).
+/// Limits the collector to 16 concurrent requests on a host. Clients wait behind these requests, and the
+/// janitor keeps their entries in memory (JA-5).
 const DOUBLINGS_MAX: u32 = DOUBLINGS_OF_STEPS + 4;
 /// The health check warns when the collector is this many intervals late. By then it has long been at maximum
 /// effort.
@@ -56,13 +58,14 @@ impl Effort {
         STEP_ENTRIES_MIN << self.doublings.min(DOUBLINGS_OF_STEPS)
     }
 
-    /// Returns the maximum number of concurrent steps on one host, whether in one directory or in several.
+    /// Returns the maximum number of concurrent removal requests (steps) on one host, whether in one
+    /// directory or in several.
     pub fn steps(self) -> usize {
         1 << self.doublings.saturating_sub(DOUBLINGS_OF_STEPS)
     }
 
-    /// Returns how many entries a visit requests at a time, while the collector visits this many
-    /// `directories` on the host. The directories share the steps.
+    /// Returns how many entries a visit lists at a time, while the collector visits this many `directories`
+    /// on the host. The host's concurrent removal requests are divided among the directories.
     pub fn page_entries(self, directories: usize) -> u32 {
         let steps = (self.steps() / directories.max(1)).max(1);
         u32::try_from(steps * self.step_entries()).unwrap_or(u32::MAX)
@@ -73,7 +76,7 @@ impl Effort {
 #[derive(Debug, Default)]
 pub struct Momentum {
     kept: Effort,
-    /// When work has last needed that effort.
+    /// When the collector last needed the retained effort.
     needed_at: Time,
     /// The start of the current run of back-to-back rounds.
     began: Option<Time>,
@@ -109,7 +112,7 @@ fn intervals_in(time: Duration, interval: Duration) -> u32 {
 /// How long directories have waited for the collector.
 #[derive(Debug, Default)]
 pub struct Lateness {
-    /// `None` while nothing is due.
+    /// The overdue collection work, or `None` while no directory is due.
     waiting: Option<OverdueWork>,
 }
 

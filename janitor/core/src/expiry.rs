@@ -1,7 +1,7 @@
-//! Which files the policy `expire` deletes, and when (ADR 0082).
+//! Decides which files the `expire` policy deletes, and when (ADR 0082).
 //!
-//! Programs set modification times at will, and `cp -p` brings old ones. So a file's age counts from when its
-//! path got its contents, as `Last-Modified` of S3 does.
+//! Programs set modification times at will, and `cp -p` preserves old ones. A file's age therefore counts
+//! from when its path got its contents, like `Last-Modified` in S3.
 
 use eggs_proto::properties::touched_at;
 use eggs_proto::retention::ALL_TIME;
@@ -14,13 +14,14 @@ use crate::places::Places;
 pub struct EffectiveExpiry {
     /// The age at which files expire, or [`ALL_TIME`] if nothing expires.
     pub age_ns: u64,
-    /// When a previous value stops applying, or `Time::MAX` if there is no such value.
+    /// When a replaced value of the `expire` policy stops applying, or `Time::MAX` if there is no such value.
     pub changes_at: Time,
 }
 
 impl EffectiveExpiry {
-    /// Returns the effective value for a directory. A previous value applies for a day, and the longest value
-    /// wins. No data may be [`missing`](Places::missing) for the directory.
+    /// Returns the `expire` value that is in force in a directory. A replaced value still applies for a day,
+    /// and the longest value wins. `places` must not be [`missing`](Places::missing) any data for the
+    /// directory.
     pub fn of(places: &Places, directory: InodeId, now: Time) -> EffectiveExpiry {
         let mut values = places.expire_values(directory);
         values.retain(|said| said.left == Time::MAX && said.ends > now);
@@ -31,7 +32,7 @@ impl EffectiveExpiry {
     }
 }
 
-/// The expiry decision for a living entry.
+/// The expiry decision for a directory entry that has not been deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
     Stays,
@@ -42,8 +43,8 @@ pub enum Verdict {
     },
 }
 
-/// Judges an entry that was listed with its attributes. `placed_at` is the latest `created_at` of the entries
-/// of the directories above it.
+/// Decides whether an entry, which was listed with its attributes, has expired. `placed_at` is the latest
+/// `created_at` among the entries of its ancestor directories.
 pub fn judge(entry: &pb::Entry, placed_at: Time, age_ns: u64, now: Time) -> Verdict {
     let target = InodeId(entry.target);
     let Some(file) = &entry.attributes else { return Verdict::Stays };
@@ -53,7 +54,8 @@ pub fn judge(entry: &pb::Entry, placed_at: Time, age_ns: u64, now: Time) -> Verd
     {
         return Verdict::Stays;
     }
-    // The names of a file with hard links stay while it gets new versions.
+    // The entries of a hard-linked file do not change when it gets a new version, so use the file's creation
+    // time too.
     let written_at = Time(entry.created_at.max(file.created_at));
     let modified_at = written_at.max(placed_at).max(touched_at(Time(file.mtime), Time(file.changed_at)));
     match eggs_proto::retention::expires_at(modified_at, age_ns) {

@@ -1,8 +1,9 @@
 //! Decides whether an exported tree is in a state that should be copied to its bucket (TI-4).
 //!
-//! `rm -r` in a mount removes a tree name by name, with no sign that the top will be removed too. `undelete`
-//! restores the top first. A round in the middle of either would delete the objects of a directory that was
-//! only lost. A round therefore waits while one of these may be running.
+//! `rm -r` in a mount removes a tree name by name, with no sign that the top directory will be removed too.
+//! `undelete` restores the top directory first. An export round in the middle of either would delete the
+//! bucket's objects for a directory that may only be missing temporarily. A round therefore waits while one
+//! of these may be running.
 //!
 //! A copy of a cluster has the exports of its original, and must leave their buckets alone.
 //!
@@ -16,25 +17,25 @@ use eggs_proto::pb::{self, StoreBirthmark};
 use crate::Share;
 use crate::share::mix;
 
-/// A janitor ends its round when the registry has not confirmed for this long that the export is still its
-/// own.
+/// A janitor stops its export round when the registry has not confirmed for this long that the export is
+/// still assigned to it.
 pub const TENURE: Duration = Duration::from_secs(10);
 /// A janitor waits this long after it is assigned an export. The margin beyond [`TENURE`] is for requests
 /// that are still in flight.
 pub const HANDOVER: Duration = Duration::from_secs(15);
-/// The time over which a tree that has just changed is watched.
+/// How long a tree that has just changed is watched for further changes before it is exported.
 pub const WATCHED_FOR: Duration = Duration::from_secs(2);
-/// The longest that a round is delayed. A tree such as a queue may shrink for days, and its new files must
-/// not wait longer than this.
+/// The longest that an export round is delayed. A tree such as a queue may shrink for days, and its new files
+/// must not wait longer than this.
 pub const WAIT_MAX: Duration = Duration::from_secs(3600);
 
 /// The longest time over which a tree is watched after a deletion.
 const WATCHED_FOR_MAX: Duration = Duration::from_secs(60);
 
-/// Returns whether the export with this `id` is assigned to the janitor with this `boot`.
+/// Returns whether the export with this `id` is assigned to the janitor with this `boot` id.
 ///
-/// The highest hash wins, so a janitor that joins or leaves moves only its own exports. This matters because
-/// a first copy can take days.
+/// The janitor with the highest hash gets the export, so a janitor that joins or leaves causes only its own
+/// exports to be reassigned. This matters because the first copy of an export can take days.
 pub fn is_assigned(map: &pb::ClusterMapReply, boot: u64, id: u64) -> bool {
     let members = map.janitor.iter().flat_map(|janitor| &janitor.members);
     let sharing = members.filter(|member| member.upkeep_share.is_some());
@@ -44,8 +45,8 @@ pub fn is_assigned(map: &pb::ClusterMapReply, boot: u64, id: u64) -> bool {
     }
 }
 
-/// Whether the map names several janitors. A janitor that has never seen that does not wait for a
-/// [`HANDOVER`].
+/// Whether the cluster map lists several janitors. A janitor that has never seen such a map does not wait for
+/// a [`HANDOVER`].
 pub fn has_several_janitors(map: &pb::ClusterMapReply) -> bool {
     map.janitor.as_ref().is_some_and(|janitor| janitor.members.len() > 1)
 }
@@ -57,7 +58,7 @@ pub fn watched_for(interval: Duration, since_deletion: Duration) -> Duration {
     if since_deletion < longest_pause { longest_pause } else { WATCHED_FOR }
 }
 
-/// The totals of a tree.
+/// The numbers of existing and deleted entries in a tree.
 #[derive(Debug, Clone, Copy)]
 pub struct Entries {
     pub living: u64,
@@ -72,11 +73,11 @@ pub fn is_in_transition(before: Entries, after: Entries) -> bool {
     shrinks || comes_back
 }
 
-/// Returns whether an export belongs to another copy of the cluster. `ours` are the fingerprints of this
-/// registry's stores.
+/// Returns whether an export belongs to another copy of the cluster. `ours` are the fingerprints of the data
+/// directories (stores) of this registry's metadata daemons.
 ///
 /// A copy has the same stores with different fingerprints. New hosts have new stores, so all hosts may be
-/// replaced between two rounds.
+/// replaced between two export rounds.
 pub fn is_foreign(export: &pb::Export, ours: &[StoreBirthmark]) -> bool {
     if ours.iter().any(|mark| export.owner.contains(mark)) {
         return false;

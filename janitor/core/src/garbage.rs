@@ -1,6 +1,6 @@
-//! Decides which janitor erases a shard's garbage (JA-15), and which findings it leaves to the chosen
-//! janitor. Also handles the shared references (loans) that a page of garbage lists: where they are returned,
-//! and what may then be forgotten (JA-12).
+//! Decides which janitor erases a shard's garbage (JA-15), and which findings it leaves to the chosen (lead)
+//! janitor. Also handles the references to shared data (loans) that a page of garbage lists: on which shards
+//! they are released, and which garbage records may then be deleted (JA-12).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,10 +9,11 @@ use eggs_proto::{InodeId, ShardId, pb};
 
 use crate::Share;
 
-/// Returns the shards whose garbage the janitor with this `boot` erases.
+/// Returns the shards whose garbage is erased by the janitor with this `boot` id.
 ///
-/// A map from a version without backups provides no horizon. Only the chosen janitor may act on such a map,
-/// because no backup starts without that janitor (BK-2).
+/// A cluster map from a version without backups does not say which garbage a backup still needs (the
+/// horizon). Only the chosen (lead) janitor may act on such a map, because no backup starts without that
+/// janitor (BK-2).
 pub fn share(map: &pb::ClusterMapReply, boot: u64) -> Share {
     if map.backup_settings.is_some() {
         return Share::of_upkeep(map, boot);
@@ -21,19 +22,20 @@ pub fn share(map: &pb::ClusterMapReply, boot: u64) -> Share {
     if is_chosen { Share::ALL } else { Share::NONE }
 }
 
-/// Findings from garbage rounds that only the chosen janitor acts on.
+/// Findings from erasing garbage that only the chosen (lead) janitor acts on.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Referred {
-    /// How often garbage has waited for a new backup.
+    /// How often the erasure of garbage has had to wait for a new backup.
     pub backups_wanted: u64,
-    /// The shards with marked versions. A restripe must not overlap a backup's round (BK-6).
+    /// The shards with file versions that are marked for restriping. A restripe must not overlap a backup
+    /// round (BK-6).
     pub marked: BTreeSet<ShardId>,
     /// Whether a shard may have lost shared references (loans). One fsck checks all shards.
     pub is_unsure: bool,
 }
 
 impl Referred {
-    /// Combines the findings that these janitors have referred.
+    /// Combines the findings that these janitors have reported for the chosen (lead) janitor to act on.
     pub fn of<'a>(reports: impl Iterator<Item = &'a pb::JanitorUpkeep>) -> Referred {
         let mut all = Referred::default();
         for report in reports {
@@ -51,17 +53,20 @@ impl Referred {
     }
 }
 
-/// The shared references (loans) that one request returns.
+/// The references to shared data (loans) that one request releases.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Return {
-    /// The shard of the lenders. If it purges some of them, it has new garbage.
+    /// The shard of the source files whose data was shared. If it purges some of those files, it has new
+    /// garbage.
     pub shard: ShardId,
     pub op: pb::ReturnLoans,
-    /// The request for the shard that listed the loans, to be sent once `op` has succeeded.
+    /// The request that deletes the released references (loans) from the garbage list of the shard that
+    /// reported them. Must be sent only after `op` has succeeded.
     pub forget: pb::ForgetGarbage,
 }
 
-/// Builds the requests that return these loans. The requests are independent of each other.
+/// Builds the requests that release these references to shared data (loans). The requests are independent of
+/// each other.
 pub fn returns(loans: &[pb::GarbageLoan]) -> Vec<Return> {
     let mut shards = BTreeMap::<ShardId, Vec<pb::GarbageLoan>>::new();
     for &loan in loans {

@@ -14,8 +14,8 @@ use eggs_rules::hardware::DiskPool;
 use crate::disks::{Disk, Disks, Presence};
 use crate::lost::{Limits, Verdict, Watch, silent};
 
-/// A disk is written off no sooner than this after a rebuild has become possible. The drives of an enclosure
-/// return one after the other.
+/// A disk is written off no sooner than this after a rebuild has become possible, because the drives of an
+/// enclosure come back online one after the other.
 const LAST_WAIT: Duration = Duration::from_secs(60);
 
 /// Decides which disks are written off now. [`Watch::look`] proposes disks, and a disk is accepted only if a
@@ -54,19 +54,20 @@ fn can_rebuild_from(
     given_up: &BTreeSet<BlockServiceId>,
     map: &pb::ClusterMapReply,
 ) -> bool {
-    // Below level 3 the shards do not count their spans.
+    // Below feature level 3, the shards do not count their spans.
     let Some(spans) = &map.spans else { return true };
     let counts = spans.counts.iter().flat_map(|counts| &counts.shapes);
     let mut shapes = counts.filter_map(|count| count.shape.as_ref());
     shapes.any(|shape| DiskPool::of_shape(shape).has(class) && can_rebuild(shape, disks, given_up))
 }
 
-/// Whether a span of this shape with blocks on the missing disks can be rebuilt. `given_up` has the disks
-/// that are gone and still hold blocks. Spans have already left the other written-off disks.
+/// Whether a span of this shape with blocks on the missing disks can be rebuilt. `given_up` contains the
+/// written-off disks that still have blocks. No span uses the other written-off disks any more.
 fn can_rebuild(shape: &pb::Shape, disks: &Disks, given_up: &BTreeSet<BlockServiceId>) -> bool {
     let pool =
         if shape.is_fitted() { DiskPool::of_shape(shape) } else { DiskPool::Class(shape.storage_class) };
-    // A fitted span needs a drive for each block, and any other only a disk.
+    // A span with an automatically chosen layout needs a separate drive for each block. Any other span only
+    // needs a separate disk.
     let places = |counts: &dyn Fn(BlockServiceId, &Disk) -> bool| {
         let ids = disks
             .iter()
@@ -82,8 +83,9 @@ fn can_rebuild(shape: &pb::Shape, disks: &Disks, given_up: &BTreeSet<BlockServic
     missing > 0 && (has_spare_place || has_narrower_layout())
 }
 
-/// Returns whether a span may be stored again in this layout, and its current blocks erased. The span must
-/// then survive the loss of as many drives as it was written for, or else as many as the target asks for.
+/// Returns whether a span may be rewritten in this layout, and its current blocks erased. The new layout must
+/// survive the loss of as many drives as the span was written for, or as many as the cluster's target layout
+/// does if that is fewer.
 pub fn allows_layout(span: &pb::Span, layout: pb::SpanLayout, disks: &Disks) -> bool {
     disks.shape(span).is_some_and(|shape| {
         let target = disks.hardware().goal(DiskPool::of_shape(&shape)).parity;
@@ -113,15 +115,15 @@ pub fn disposal(disk: BlockServiceId, disks: &Disks) -> Disposal {
     }
 }
 
-/// Returns whether blocks that no shard knows may be erased now. If the cluster's state is in doubt, the
-/// shards may be the ones that are wrong.
+/// Returns whether blocks that no shard references may be erased now. If a clock jump or a restore is
+/// suspected, the shards' metadata may be wrong instead.
 pub fn allows_sweep(map: &pb::ClusterMapReply) -> bool {
     !DestructiveWork::Thinning.waits(map)
 }
 
-/// Returns whether the scrub of a disk may start erasing the blocks that no shard knows. Only a backup made
-/// since the metadata last lost changes proves that no other backup refers to them. After a restore over a
-/// diverged cluster, that cluster's blocks have their own sweep.
+/// Returns whether the scrub of a disk may start erasing the blocks that no shard references. Only a backup
+/// made since the metadata last lost changes proves that no other backup refers to those blocks. After a
+/// restore over a diverged cluster, a separate sweep erases that cluster's blocks.
 pub fn allows_sweep_of_disk(map: &pb::ClusterMapReply) -> bool {
     let mut places = backups::report(map).into_iter().flat_map(|report| &report.places);
     let has_rival_blocks = map.backup_settings.as_ref().is_some_and(|settings| settings.has_rival_blocks);

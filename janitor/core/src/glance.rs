@@ -16,21 +16,22 @@ use eggs_proto::{InodeId, Time, pb};
 /// Thorough scans of one directory are paced to examine this many files per interval. Smaller directories get
 /// no glances.
 const FILES_PER_INTERVAL: u64 = 1024;
-/// A directory with more unfinished files gets no glances (JA-5).
+/// A directory with more unfinished files than this gets no quick scans (glances) by tiering (JA-5).
 pub const UNFINISHED_MAX: usize = 1024;
-/// A name may appear this much later than its time says.
+/// A name may become visible in its directory this long after its timestamp.
 const LATE_NAMES: Duration = Duration::from_secs(10);
-/// Maximum number of names in an agenda (JA-5).
+/// Maximum number of names in a directory's tiering schedule (agenda) (JA-5).
 const AGENDA_MAX: usize = 1 << 15;
-/// An agenda holds one name per this many entries. A listing that refills it therefore costs this many
-/// entries for each file that becomes due.
+/// A directory's tiering schedule (agenda) has one name per this many directory entries. A listing that
+/// refills the schedule therefore reads this many entries for each file that becomes due.
 const ENTRIES_PER_NAME: u64 = 32;
 
-/// The names in a directory that become due soonest.
+/// The names in a directory that become due for tiering soonest.
 #[derive(Debug, Clone, Default)]
 pub struct Agenda {
     names: BTreeSet<(Time, Vec<u8>)>,
-    /// The earliest due time among the names that did not fit. Only a listing of all names finds them.
+    /// The earliest due time among the names that did not fit in `names`. Only a listing of the whole
+    /// directory finds them.
     ends_at: Option<Time>,
 }
 
@@ -54,7 +55,7 @@ impl Agenda {
     }
 }
 
-/// The state left by the last scan of a large directory.
+/// The state that the last tiering scan of a large directory saved for the next one.
 #[derive(Debug, Clone)]
 pub struct Glance {
     /// When the last listing of all names began.
@@ -65,7 +66,8 @@ pub struct Glance {
     /// Maximum number of names that `agenda` keeps between scans.
     capacity: usize,
     pub thorough_at: Time,
-    /// Files whose steps have failed, that are still needed on the disks, or that have pieces.
+    /// Files to examine again: their tiering steps have failed, they are still needed on the disks, or they
+    /// have shared ranges.
     unfinished: BTreeSet<InodeId>,
 }
 
@@ -93,14 +95,15 @@ impl Glance {
         })
     }
 
-    /// Returns the time after which a scan must know the changed names in order to skim, or `None` if it must
-    /// list all names.
+    /// Returns the time since which the changed names are needed for a partial listing (skim), or `None` if
+    /// the scan must list all names.
     pub fn skims_since(&self, now: Time) -> Option<Time> {
         let since = Time(self.looked_at.0.saturating_sub(LATE_NAMES.as_secs() * 1_000_000_000));
         self.agenda.ends_at.is_none_or(|end| now < end).then_some(since)
     }
 
-    /// Begins to skim. Returns the names to list, and the agenda of the others.
+    /// Begins a partial listing (skim). Returns the changed and due names, which must be listed, and the
+    /// schedule of the other names.
     pub fn skim(&mut self, mut changed: BTreeSet<Vec<u8>>, now: Time) -> (BTreeSet<Vec<u8>>, Agenda) {
         let mut agenda = std::mem::take(&mut self.agenda);
         let due = agenda.names.iter().take_while(|(at, _)| *at <= now);
@@ -109,15 +112,15 @@ impl Glance {
         (changed, agenda)
     }
 
-    /// Records the result of skimming. `since` is unchanged, because the next listing must find the files
-    /// that became due but did not fit in the agenda.
+    /// Records the result of a partial listing (skim). `since` is unchanged, because the next full listing
+    /// must find the files that became due but did not fit in the schedule (agenda).
     pub fn skimmed(mut self, began: Time, unfinished: BTreeSet<InodeId>) -> Option<Glance> {
         self.unfinished.extend(unfinished);
         self.looked_at = began;
         (self.unfinished.len() < UNFINISHED_MAX).then_some(self)
     }
 
-    /// Stores the agenda that a scan has produced.
+    /// Stores the schedule of due names (agenda) that a scan has produced.
     #[must_use]
     pub fn with_agenda(self, mut agenda: Agenda) -> Glance {
         agenda.shorten(self.capacity);
@@ -134,7 +137,8 @@ impl Glance {
         })
     }
 
-    /// Judges a file that was made at `made_at`, and whose name began or ended at `named_at`.
+    /// Decides whether tiering must examine a file that was created at `made_at`, and whose name was created
+    /// or deleted at `named_at`.
     pub fn at(
         &self,
         file: InodeId,

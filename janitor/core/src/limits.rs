@@ -1,8 +1,8 @@
 //! Decides when a quota is nearly full, and how much history must be removed to meet a limit (GC-17, ADR
 //! 0078).
 //!
-//! The cutoff is computed from the dead entries themselves. Stored totals only trigger the count, so wrong
-//! totals cannot destroy data.
+//! The cutoff time is computed from the deleted entries themselves. Stored totals only trigger a count of
+//! those entries, so wrong totals cannot destroy data.
 
 use std::collections::BTreeMap;
 
@@ -14,8 +14,8 @@ use crate::collect::size;
 
 /// A quota is reported once its usage reaches this percentage.
 const NEARLY_FULL_PERCENT: u128 = 90;
-/// Maximum number of distinct times of death that a count tracks (JA-5). Beyond this, deaths that are close
-/// in time are merged.
+/// Maximum number of distinct deletion times that a count of history tracks (JA-5). Beyond this, deletions
+/// that are close in time are merged.
 const DEATHS_MAX: usize = 1 << 16;
 
 /// Returns the usage of a limit in percent, if it is nearly full. An unused limit of 0 does not count as
@@ -25,22 +25,23 @@ pub fn nearly_full(used: u64, limit: Option<u64>) -> Option<u128> {
     (percent >= NEARLY_FULL_PERCENT).then_some(percent)
 }
 
-/// The entries that died within one time interval.
+/// The entries that were deleted within one time interval.
 #[derive(Debug, Clone, Copy, Default)]
 struct DeathBucket {
     last: Time,
     bytes: u64,
 }
 
-/// A count of the history below a directory.
+/// Adds up the size of the deleted entries (history) below a directory.
 #[derive(Debug, Default)]
 pub struct HistoryTally {
     /// The time at which the count began.
     now: Time,
     bytes: u64,
-    /// Bytes that the limit cannot remove.
+    /// Bytes of history that cannot be removed to meet the limit.
     fixed_bytes: u64,
-    /// Entries that the limit can remove, keyed by time of death without its `shift` lowest bits.
+    /// Entries that may be removed to meet the history limit, keyed by deletion time without its `shift`
+    /// lowest bits.
     removable: BTreeMap<u64, DeathBucket>,
     shift: u32,
 }
@@ -91,7 +92,7 @@ impl HistoryTally {
         self.fixed_bytes
     }
 
-    /// Returns the time of death up to which entries must be removed to meet `limit`, or to get as close as
+    /// Returns the deletion time up to which entries must be removed to meet `limit`, or to get as close as
     /// possible. Returns `None` if nothing needs to be removed, or nothing can be.
     ///
     /// `bytes_max` is the size of the history according to totals read after the count, because users may

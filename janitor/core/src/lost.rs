@@ -28,9 +28,9 @@ pub struct Limits {
 }
 
 impl Default for Limits {
-    /// Waits longer than it takes a machine to restart and an operator to notice, and allows so few disks
-    /// that a network partition loses nothing. A disk that has reported is not marked as missing for
-    /// `STALE_AFTER`, so observations closer than that see every return.
+    /// Returns limits that wait longer than it takes a machine to restart and an operator to notice, and
+    /// write off so few disks that a network partition loses no data. A disk that has reported is not marked
+    /// as missing for `STALE_AFTER`, so observations at shorter intervals notice whenever a disk comes back.
     fn default() -> Limits {
         let after = Some(Duration::from_secs(15 * 60));
         Limits { after, disks: 2, share_percent: 2, apart: STALE_AFTER }

@@ -1,14 +1,14 @@
-//! Decides which of the versions that writers have marked are restriped (JA-13).
+//! Decides which of the file versions that writers have marked for restriping are restriped (JA-13).
 //!
-//! A writer marks a version that may keep much more data alive than its own size. Later versions borrow from
-//! it, so giving the last marked version of a file plain spans makes the current version independent of all
-//! earlier ones.
+//! A writer marks a version that may keep much more data alive than its own size. Later versions share that
+//! version's data, so rewriting the last marked version of a file with plain spans makes the current version
+//! independent of all earlier ones.
 
 use std::collections::BTreeSet;
 
 use eggs_proto::InodeId;
 
-/// A marked version.
+/// A file version that its writer has marked for restriping.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Mark {
     pub file: InodeId,
@@ -16,7 +16,7 @@ pub struct Mark {
     pub identity: u64,
     /// Whether the version was replaced, deleted or purged.
     pub is_dead: bool,
-    /// Whether other files borrow bytes from the version.
+    /// Whether other files share this version's data.
     pub is_lent: bool,
 }
 

@@ -1,15 +1,15 @@
 //! Tracks how several janitors complete one collection job together (JA-15).
 //!
-//! Each janitor scans the shards of its share, and reports a part when it has finished. The chosen janitor
-//! ends the job once every shard is covered by some part. A part records its share, so it stays valid when
-//! shares change.
+//! Each janitor scans the shards that are assigned to it (its share), and reports its part of the job when it
+//! has finished. The chosen (lead) janitor completes the job once every shard is covered by some part. A part
+//! records its share, so it stays valid when shards are reassigned.
 
 use eggs_proto::{ShardId, pb};
 
 use crate::Share;
 use crate::collect::Sum;
 
-/// The parts that this janitor has finished, one for each job.
+/// The parts of collection jobs that this janitor has finished, one for each job.
 #[derive(Debug, Default)]
 pub struct FinishedJobParts(Vec<pb::JobPart>);
 
@@ -18,8 +18,8 @@ impl FinishedJobParts {
         self.0.iter().any(|part| part.job == job && share_of(part) == share)
     }
 
-    /// Records that all shards of a share were scanned. Entries removed under an earlier share stay in the
-    /// totals.
+    /// Records that this janitor has scanned all shards of its `share` for a job. Entries that it removed
+    /// under an earlier share remain in the totals.
     pub fn finish(&mut self, job: u64, share: Share, gone: Sum) {
         let before = self.0.iter().find(|part| part.job == job).copied().unwrap_or_default();
         let pb::JanitorShare { index, count } = share.into();

@@ -1,8 +1,9 @@
-//! Decides from the shards' counts which spans are worth listing for spreading or refitting, without reading
-//! any file (JA-9).
+//! Decides from the shards' span counts which spans are worth listing in order to spread or re-encode them,
+//! without reading any file (JA-9).
 //!
-//! A pass lists the files of one shape. On three hosts nearly every span is permanently crowded, so most
-//! shapes never get a pass. Times are measured from the start of the janitor.
+//! A pass lists the files whose spans have one shape (layout and distribution of blocks). On three hosts,
+//! nearly every span permanently has several blocks in one failure domain, so most shapes never get a pass.
+//! Times are measured from the start of the janitor.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,7 +13,8 @@ use eggs_proto::{BlockServiceId, pb, spread};
 use crate::disks::{Disk, Disks, Presence};
 use crate::{Share, refit};
 
-/// The pause before a shape is listed again. It doubles while passes move nothing.
+/// The pause before the spans of one shape are listed again. The pause doubles after each listing (pass) that
+/// moves no span.
 const AGAIN: Duration = Duration::from_secs(2);
 
 /// Returns whether the disks that accept blocks offer a better placement or layout for every span of this
@@ -40,8 +42,8 @@ pub(crate) fn has_room(disk: &Disk) -> bool {
     spread::has_room(disk.flags, disk.read_only, disk.available_bytes, disk.capacity_bytes)
 }
 
-/// Returns, for each failure domain, the number of disks of the shape's class that satisfy `counts`. For a
-/// fitted shape, disks on the same drive count once.
+/// Returns, for each failure domain, the number of disks of the shape's storage class that satisfy `counts`.
+/// For an automatically chosen layout, disks on the same drive count once.
 fn in_domains(shape: &pb::Shape, disks: &Disks, counts: impl Fn(&Disk) -> bool) -> Vec<u32> {
     let mut domains: BTreeMap<&str, BTreeSet<u64>> = BTreeMap::new();
     for (id, disk) in
@@ -53,7 +55,7 @@ fn in_domains(shape: &pb::Shape, disks: &Disks, counts: impl Fn(&Disk) -> bool) 
     domains.values().map(|places| places.len() as u32).collect()
 }
 
-/// The result of a pass.
+/// The result of one pass over the spans of a shape.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Outcome {
     pub has_moved: bool,
@@ -62,7 +64,7 @@ pub struct Outcome {
     pub is_whole: bool,
 }
 
-/// The passes made since a disk last started to accept blocks.
+/// The history of passes over spans that might be moved, since a disk last started to accept blocks.
 #[derive(Debug)]
 pub struct Passes {
     pause_max: Duration,
@@ -89,8 +91,8 @@ impl Passes {
         Passes { pause_max, takers: BTreeSet::new(), past: Vec::new() }
     }
 
-    /// Returns the shape to list now, if any. Urgent shapes come first, and all others wait for repairs to
-    /// finish.
+    /// Returns the span shape whose files should be listed now, if any. Urgent shapes come first, and all
+    /// others wait for repairs to finish.
     pub fn next<'a>(
         &mut self,
         counts: &'a pb::SpanCounts,
@@ -121,9 +123,9 @@ impl Passes {
         due.min_by_key(|(shape, _)| (!refit::is_urgent(shape, disks), ended(shape))).map(|(_, count)| count)
     }
 
-    /// Returns the share of files that a pass covers. If no janitor has moved exposed spans since the last
-    /// pass began, the pass covers all shares, because the janitor that owns the spans may be unable to reach
-    /// the disks.
+    /// Returns the share of files that a pass covers. If no janitor has moved any spans that depend on one
+    /// failure domain (exposed spans) since the last pass began, the pass covers all janitors' shares,
+    /// because the responsible janitor may be unable to reach the disks.
     pub fn share(&self, count: &pb::ShapeCount, own: Share) -> Share {
         let past = self.past.iter().find(|past| count.shape.as_ref() == Some(&past.shape));
         let unmoved = past.filter(|past| past.shape.is_exposed()).and_then(|past| past.unmoved);

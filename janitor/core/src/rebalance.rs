@@ -18,10 +18,11 @@ pub const FULLER: u64 = 50;
 pub const RELIEVED: u64 = 10;
 /// Maximum number of spans that a janitor moves for one plan, which bounds its memory use.
 const SPANS_MAX: usize = 4096;
-/// Maximum number of files of its share that a janitor examines for one plan, however few of them can move.
+/// Maximum number of its assigned files that a janitor examines for one rebalancing plan, even if few of them
+/// can be moved.
 const FILES_MAX: usize = 4 * SPANS_MAX;
-/// Minimum time before a disk on which nothing could move is listed again, unless the target disks or the
-/// shares change.
+/// Minimum time before a disk on which no block could be moved is listed again, unless the target disks or
+/// the division of work among janitors change.
 const EMPTY_PASS_PAUSE: Duration = Duration::from_secs(3600);
 
 /// A source disk to move blocks from, and the disks that may receive them.
@@ -99,8 +100,8 @@ fn plan_class(class: &[(BlockServiceId, &Disk)]) -> Option<(u64, Plan)> {
     Some((full, Plan { from, to, bytes: above.min(room) }))
 }
 
-/// A janitor's position in the index of one disk. Each plan continues where the last one stopped, so all
-/// plans together list the disk once.
+/// A janitor's position in the index of the files on one disk. Each rebalancing plan continues where the last
+/// one stopped, so all plans together list the disk once.
 #[derive(Debug, Clone, Default)]
 pub struct Cursor {
     shard: u8,
@@ -194,7 +195,8 @@ impl<'a> Choice<'a> {
         self.end_of_shard();
     }
 
-    /// Moves on to the next shard. After the last one, the next plan begins with the first.
+    /// Advances the cursor to the next shard. After the last shard, the next rebalancing plan begins with the
+    /// first shard.
     fn end_of_shard(&mut self) {
         if let Some(next) = self.cursor.shard.checked_add(1) {
             (self.cursor.shard, self.cursor.after) = (next, InodeId::NULL);

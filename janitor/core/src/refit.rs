@@ -1,5 +1,5 @@
-//! Decides which fitted spans are re-encoded, and with which layout (JA-17). Moving a block is cheaper, so a
-//! move is preferred where it is enough.
+//! Decides which spans with an automatically chosen (fitted) layout are re-encoded, and with which layout
+//! (JA-17). Moving a block is cheaper, so a move is preferred where it is enough.
 
 use std::collections::BTreeSet;
 
@@ -17,8 +17,8 @@ pub fn is_due(shape: &pb::Shape, disks: &Disks) -> bool {
     better_for(shape, shape.nominal_size(), 0, disks.hardware()).is_some()
 }
 
-/// Returns whether spans of this shape survive fewer failures than they could. Such spans do not wait for
-/// repairs.
+/// Returns whether spans of this shape survive fewer failures than they could. Such spans are improved
+/// without waiting for repairs to finish.
 pub fn is_urgent(shape: &pb::Shape, disks: &Disks) -> bool {
     shape.is_exposed() || disks.hardware().is_weak(shape)
 }
@@ -39,20 +39,20 @@ pub fn better(
         .then_some(layout)
 }
 
-/// Returns a narrower layout for a span with a block for which a repair found no disk.
+/// Returns a layout with fewer blocks for a span whose repair found no disk for one of its blocks.
 pub fn narrower(span: &pb::Span, disks: &Disks, parity_min: u32) -> Option<pb::SpanLayout> {
     let layout = disks.hardware().narrower(&disks.shape(span)?, span.size, parity_min)?.layout;
     gate::allows_layout(span, layout, disks).then_some(layout)
 }
 
-/// Returns whether `layout` has less parity than the span, in which case the claims on the span must be read
-/// first.
+/// Returns whether `layout` has less parity than the span, in which case the redundancy that the span's
+/// directories require must be read first.
 pub fn lowers_parity(span: &pb::Span, layout: pb::SpanLayout) -> bool {
     span.blocks.as_ref().is_some_and(|blocks| layout.parity < blocks.parity)
 }
 
-/// Returns the parity that a span must keep, according to the quotas of the directories that need it. A lock
-/// requires as much as the drives allow.
+/// Returns the minimum parity of a span, according to the quotas of the directories that need the span. An
+/// object lock requires as much parity as the drives allow.
 pub fn parity_min(span: &pb::Span, claims: &[RedundancyClaim], disks: &Disks) -> u32 {
     let Some(shape) = disks.shape(span) else { return 0 };
     let asked = |claim: &RedundancyClaim| match &claim.policies {
@@ -62,7 +62,8 @@ pub fn parity_min(span: &pb::Span, claims: &[RedundancyClaim], disks: &Disks) ->
     claims.iter().map(asked).max().unwrap_or(0).min(shape.parity)
 }
 
-/// Returns the most freedom in fitting that all directories which need a span leave to the cluster.
+/// Returns how freely the cluster may choose a span's layout, which is the strictest setting among the
+/// directories that need the span.
 pub fn fit_max(claims: &[RedundancyClaim]) -> pb::Fit {
     let places = claims.iter().filter_map(|claim| claim.policies.as_ref());
     places

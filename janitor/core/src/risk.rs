@@ -19,8 +19,8 @@ pub fn missing(disks: &Disks, empty: &BTreeSet<BlockServiceId>) -> BTreeSet<Bloc
     disks.iter().filter(|&(id, disk)| is_missing(id, disk)).map(|(id, _)| id).collect()
 }
 
-/// Returns the redundancy of a file with blocks on the disk `at`, if none is left: 0, or negative if the file
-/// is unreadable.
+/// Returns the redundancy of a file with blocks on the disk `at`, if the file cannot lose another block: 0,
+/// or a negative number if the file is unreadable.
 ///
 /// Returns `None` if redundancy remains, or if the file is counted for another disk. A file on several of the
 /// `missing` disks is counted for the first one.

@@ -1,5 +1,5 @@
-//! Decides when the janitor begins a round of [spreading](crate::spread) below level 3, where the shards do
-//! not list under-spread spans.
+//! Decides when the janitor begins a round of [spreading](crate::spread) below feature level 3, where the
+//! shards do not list under-spread spans.
 //!
 //! A round reads every span, so it runs rarely: at startup, after an interval, and when spans can be spread
 //! better than before. Times are measured from the start of the janitor.
@@ -18,20 +18,23 @@ const AGAIN: Duration = Duration::from_secs(60);
 /// A set of storage class and failure domain pairs.
 type Domains = BTreeSet<(u32, String)>;
 
-/// Tracks the changes since the last round.
+/// Schedules the rounds that spread spans over failure domains, by tracking how the domains have changed
+/// since the last round.
 #[derive(Debug)]
 pub struct Rounds {
     interval: Duration,
     /// All failure domains. `taking` contains only the domains with a disk that accepts new blocks.
     all: Domains,
     taking: Domains,
-    /// The time of the last change that no round has followed yet.
+    /// When the failure domains last changed, if no round of spreading has begun since.
     changed: Option<Duration>,
-    /// Whether a change has triggered a round, and no complete round has ended since.
+    /// Whether a change of the failure domains has triggered a round of spreading, and no complete round has
+    /// ended since.
     follows_change: bool,
-    /// Whether a disk has stopped reporting, which means that a change is coming.
+    /// Whether a disk has stopped reporting, which means that the failure domains are about to change.
     is_disk_away: bool,
-    /// Whether a round has postponed crowded spans until repairs end.
+    /// Whether a round has postponed spreading the spans with several blocks in one failure domain until
+    /// repairs finish.
     is_postponed: bool,
     /// The end of the last round.
     last: Option<Duration>,
@@ -76,7 +79,8 @@ impl Rounds {
         has_settled || self.last.is_some_and(|ended| now.saturating_sub(ended) >= pause)
     }
 
-    /// Records that a round has skipped crowded spans, because repairs take priority.
+    /// Records that a round has skipped spans with several blocks in one failure domain, because repairs take
+    /// priority.
     pub fn postpone(&mut self) {
         self.is_postponed = true;
     }
@@ -86,13 +90,15 @@ impl Rounds {
         !is_repairing && std::mem::take(&mut self.is_postponed)
     }
 
-    /// Records the end of a round. `is_whole` means that the round skipped no shard and no exposed span.
+    /// Records the end of a round of spreading. `is_whole` means that the round skipped no shard, and no span
+    /// that depends on a single failure domain.
     pub fn end(&mut self, now: Duration, is_whole: bool) {
         self.last = Some(now);
         self.follows_change &= !is_whole;
     }
 
-    /// Returns whether a round is outstanding, so that files may still depend on a single failure domain.
+    /// Returns whether a round of spreading is still needed, in which case files may still depend on a single
+    /// failure domain.
     pub fn is_owed(&self) -> bool {
         self.is_disk_away || self.changed.is_some() || self.follows_change
     }

@@ -58,8 +58,8 @@ pub struct Round {
     /// Whether the janitor also checks overdue files of other shares, whose own janitor may be unable to
     /// reach the disks.
     pub helps: bool,
-    /// The oldest verification time among the files that the round has passed. No file has been waiting since
-    /// earlier. Unset until the first file.
+    /// The oldest verification time among the files that the scrub round has processed, so all of them were
+    /// verified at or after this time. Unset until the first file.
     pub oldest: Time,
 }
 
@@ -86,7 +86,8 @@ impl Round {
         is_due
     }
 
-    /// Records that the round has passed a file. `at` is when the file was last verified, which may be now.
+    /// Records that the scrub round has processed a file. `at` is when the file was last verified, which may
+    /// be now.
     pub fn pass(&mut self, at: Time) {
         self.files += 1;
         if self.oldest.is_unset() || at < self.oldest {

@@ -1,8 +1,8 @@
 //! Lets the collector skip scanning a large directory in which nothing has changed or become due (GC-15).
 //!
-//! A directory is scanned regularly even if snapshots or `versions` keep all of its dead entries, because
-//! more entries may have died. The directory's totals show whether any have. Skipping can only delay a
-//! removal, and never causes one.
+//! A directory is scanned regularly even if snapshots or the `versions` policy retain all of its deleted
+//! entries, because more entries may have been deleted. The directory's totals show whether any were.
+//! Skipping can only delay a removal, and never causes one.
 
 use std::collections::BTreeMap;
 

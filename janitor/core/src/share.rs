@@ -19,16 +19,17 @@ const JANITORS_PER_SHARD_MAX: u32 = 8;
 const LONG_FILE_BLOCKS: u32 = 16;
 /// A janitor is stuck when all of its repairs have failed for this long. Restarting a host takes less time.
 pub const STUCK_AFTER: Duration = Duration::from_secs(30);
-/// A stuck janitor asks for a share again after this time, since only trying shows whether it works again.
+/// A janitor whose repairs all failed asks for a share of the work again after this time, since only trying
+/// shows whether it has recovered.
 pub const STUCK_FOR: Duration = Duration::from_secs(120);
-/// A janitor that was far too slow asks for a share again after this time at the latest. Each attempt makes
-/// all janitors search again.
+/// A janitor that was far too slow asks for a share of the work again after this time at the latest. Each
+/// attempt makes all janitors restart their search for spans to repair.
 const SLOW_FOR: Duration = Duration::from_secs(3600);
-/// A span that has made a janitor stuck does not do so again for this long. After that it is handed over
-/// again, because the other janitors may have recovered.
+/// After failures on a span have made a janitor hand its work to others, further failures on that span are
+/// ignored for this long. The span is then handed over again, because the other janitors may have recovered.
 const HANDED_OVER_FOR: Duration = Duration::from_secs(3600);
-/// Maximum number of handed-over spans that are remembered. A janitor that fails on more spans becomes stuck
-/// as usual.
+/// Maximum number of failed spans that a janitor remembers having handed to other janitors. A janitor that
+/// fails on more spans counts as stuck as usual.
 const HANDED_OVER_MAX: usize = 64;
 
 /// The part of all files that one janitor repairs, scrubs and moves.
@@ -47,7 +48,7 @@ impl Share {
         if index < count { Share { index, count } } else { Share::NONE }
     }
 
-    /// Returns the share that the registry has assigned to the janitor with this `boot`.
+    /// Returns the share of files that the registry has assigned to the janitor with this `boot` id.
     pub fn of(map: &pb::ClusterMapReply, boot: u64) -> Share {
         let Some(janitor) = &map.janitor else { return Share::NONE };
         // A 0.2.0 registry lists no members, and accepts reports only from the chosen janitor.
@@ -80,8 +81,8 @@ impl Share {
         u32::from(shard.0).checked_rem(self.count) == Some(self.index)
     }
 
-    /// Returns the share for work in which every participant must list everything. Only the first few
-    /// janitors take part in such work.
+    /// Returns this janitor's share of a task in which every participant must list all items. Only the first
+    /// few janitors take part in such tasks.
     #[must_use]
     pub fn among_few(self) -> Share {
         Share::new(self.index, self.per_shard())
@@ -184,7 +185,7 @@ impl Search {
 
     /// Notes a listed file, and returns whether its spans are needed.
     pub fn reads(&mut self, file: &pb::ServiceFile) -> bool {
-        // Expired files are garbage, and erased as such.
+        // Unpublished files that have expired are garbage, so their blocks are erased rather than repaired.
         if !file.published && file.expired {
             return false;
         }
@@ -208,7 +209,7 @@ impl Search {
         self.is_in_doubt = true;
     }
 
-    /// Whether a file of any share was seen to need the disk.
+    /// Whether the search has found a file that still needs the disk, in any janitor's share.
     pub fn has_found(&self) -> bool {
         self.has_found
     }
@@ -229,7 +230,8 @@ pub struct Headway {
     failing: BTreeSet<SpanKey>,
     stuck_at: Option<Time>,
     slow_at: Option<Time>,
-    /// Spans that have made this janitor stuck, and when.
+    /// The spans whose failed repairs have made this janitor hand its share to others, and when that
+    /// happened.
     handed_over: BTreeMap<SpanKey, Time>,
 }
 
@@ -245,8 +247,8 @@ impl Headway {
         self.failing.clear();
     }
 
-    /// Records a failed repair. A span that returns after being handed over is ignored, because the other
-    /// janitors failed on it too. Counting it would rotate the shares forever.
+    /// Records a failed repair. Ignores a span that comes back to this janitor after being handed to others,
+    /// because they failed on it too. Counting it would pass the work from janitor to janitor forever.
     pub fn span_failed(&mut self, span: SpanKey, now: Time) {
         self.handed_over.retain(|_, at| now.since(*at) < HANDED_OVER_FOR);
         if self.handed_over.contains_key(&span) && !self.is_stuck(now) {
@@ -271,7 +273,8 @@ impl Headway {
         self.slow_at = Some(now);
     }
 
-    /// Clears the slow state, because the repair has ended or no other janitor could do it.
+    /// Stops treating this janitor as too slow, because the repair has ended or no other janitor could take
+    /// it over.
     pub fn forget_lag(&mut self) {
         self.slow_at = None;
     }

@@ -100,8 +100,8 @@ pub fn step(span: &pb::Span, disks: &Disks, bad: &BTreeSet<(BlockServiceId, Bloc
 }
 
 /// Returns whether `disk` has space for a block. A disk that is down to its reserve keeps the reserve for new
-/// blocks, unless the source is at least as full. Spreading must not stop short of the reserve, or the disk
-/// would count as having free space forever.
+/// blocks, unless the source disk is at least as full. Spreading must be allowed to fill a disk right up to
+/// its reserve, or the disk would count as having free space forever.
 fn fits(disk: &Disk, from: &Disk, block_bytes: u64) -> bool {
     let is_emptier = disk.takes_blocks() && fullness(disk) <= fullness(from);
     disk.available_bytes >= block_bytes && (has_room(disk) || is_emptier)
@@ -116,7 +116,8 @@ pub fn is_exposed(span: &pb::Span, disks: &Disks) -> bool {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Tally {
     pub spans: u64,
-    /// `crowded` and `exposed` count the two kinds of under-spread spans. See [`spread`].
+    /// The numbers of under-spread spans. An `exposed` span would be lost with one failure domain, and a
+    /// `crowded` one would not. See [`spread`].
     pub crowded: u64,
     pub exposed: u64,
     /// The spans that can be spread better now, or get a better layout.
@@ -135,7 +136,7 @@ impl Tally {
         tally
     }
 
-    /// Adds a span that was read, and was already moved if that was possible.
+    /// Counts a span that the janitor has read, after moving its blocks if that was possible.
     pub fn add(&mut self, span: &pb::Span, disks: &Disks) {
         if let Some(shape) = disks.shape(span) {
             self.count(&shape, 1, false);

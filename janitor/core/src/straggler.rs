@@ -10,15 +10,16 @@ use std::time::Duration;
 
 use eggs_proto::Time;
 
-/// Minimum length of a measurement window (a lap). This is much longer than the heartbeat interval, which is
-/// the age of the other janitors' counters.
+/// Minimum length of a window in which the janitors' repair speeds are compared (a lap). This is much longer
+/// than the heartbeat interval, by which the other janitors' counters are out of date.
 const LAP_MIN: Duration = Duration::from_secs(10);
-/// Blocks are only counted once they are complete, so a lap lasts until the median janitor has moved this
-/// many times the bytes that one janitor has in flight.
+/// A measurement window (lap) lasts until the median janitor has moved this many times the bytes that one
+/// janitor has in flight, because blocks are only counted once they are complete.
 const FLIGHTS_MIN: u64 = 3;
-/// A janitor is far behind if the median janitor moves this many times its bytes, and its spans are slow.
+/// A janitor is far behind if the median janitor moves this many times as many bytes, and its own repairs
+/// take long per span.
 const BEHIND_FACTOR: u64 = 4;
-/// A janitor's spans are slow if they take longer than this on average.
+/// A janitor's repairs count as slow if they take longer than this per span on average.
 const SLOW_SPAN: Duration = Duration::from_secs(3);
 
 /// Progress counters of all janitors at one instant.

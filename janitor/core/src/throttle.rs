@@ -17,7 +17,7 @@ const NS: u128 = 1_000_000_000;
 pub struct Throttle {
     /// The rate limit, or 0 for no limit.
     bytes_per_second: u64,
-    /// The time at which all bytes taken so far are paid for.
+    /// The time by which the rate limit will have covered all bytes reserved so far.
     paid_until: Time,
 }
 
@@ -94,7 +94,8 @@ pub struct Rate {
 
 const HALF_LIFE: f64 = 5.0;
 const STEADY_HALF_LIFE: f64 = 120.0;
-/// A steady rate is 0 until it covers this many seconds, since the first results come late.
+/// A long-term (steady) rate is reported as 0 until it covers this many seconds, since the first results
+/// arrive late.
 const STEADY_SECONDS_MIN: f64 = 9.0;
 
 impl Rate {
@@ -103,7 +104,8 @@ impl Rate {
         Rate { at: now, ..Rate::default() }
     }
 
-    /// Averages over minutes, for work that finishes in bursts. It resets after two minutes without progress.
+    /// Creates a rate that is averaged over minutes, for work that finishes in bursts. The rate resets after
+    /// two minutes without progress.
     pub fn steady(now: Time) -> Rate {
         Rate { is_steady: true, ..Rate::new(now) }
     }

@@ -17,15 +17,16 @@ use crate::snapshots::day;
 /// Spans shorter than this stay on the disks. They use little space, and each read would be a request to the
 /// cloud.
 pub const DROPPED_BYTES_MIN: u32 = 1 << 20;
-/// Spans leave the disks of a class early if they are this full, in percent.
+/// If the disks of a storage class are this full, in percent, spans are dropped from them before the tiering
+/// policy requires it.
 const FULL_PERCENT: u128 = 90;
-/// A copy takes a request for each part of this size, and a few more.
+/// Copying a span to a bucket takes one request for each part of this size, and a few more.
 const PART_BYTES: u64 = 8 << 20;
 /// Rounds that find nothing to do are followed by a pause of this many times their length.
 const IDLE_TIMES: u32 = 10;
 
-/// Computes the pauses between rounds. A series of long idle rounds takes a tenth of the time. A single long
-/// round, such as the daily walk, does not delay the next.
+/// Computes the pauses between tiering or expiry rounds. A series of long rounds that find nothing to do uses
+/// a tenth of the time. A single long round, such as the daily full walk, does not delay the next.
 #[derive(Debug, Default)]
 pub struct RoundPacer {
     /// The length of the previous round, if it was idle.
@@ -47,7 +48,8 @@ pub enum Step {
     DropFromDisks,
 }
 
-/// The storage classes whose disks are too full to keep young spans.
+/// The storage classes whose disks are so full that spans are moved to a bucket before they reach the
+/// policy's age.
 pub fn full_classes(disks: &Disks) -> BTreeSet<u32> {
     let mut classes = BTreeMap::<u32, (u128, u128)>::new();
     for (_, disk) in
@@ -61,14 +63,14 @@ pub fn full_classes(disks: &Disks) -> BTreeSet<u32> {
     classes.into_iter().filter(|&(_, space)| is_full(space)).map(|(class, _)| class).collect()
 }
 
-/// Whether a span should leave the disks now, once it is copied.
+/// Whether a span's blocks should be dropped from the disks now, once the span has a copy in a bucket.
 pub fn leaves_disks(span: &pb::Span, age: Duration, tiers: &pb::Tiers, full: &BTreeSet<u32>) -> bool {
     let is_due = |at: u64| age.as_nanos() >= u128::from(at) || full.contains(&span.storage_class);
     let is_on_disks = span.blocks.is_some() && !span.is_object();
     is_on_disks && span.size >= DROPPED_BYTES_MIN && tiers.drops_at().is_some_and(is_due)
 }
 
-/// Returns the step that is due for a span of a file that was published `age` ago.
+/// Returns the tiering step that is due for a span of a file that was published `age` ago.
 pub fn next_step(span: &pb::Span, age: Duration, tiers: &pb::Tiers, full: &BTreeSet<u32>) -> Option<Step> {
     let is_reached = |limit: u64| age.as_nanos() >= u128::from(limit);
     let leaves = leaves_disks(span, age, tiers, full);
@@ -132,7 +134,7 @@ pub struct Spent {
 }
 
 impl Spent {
-    /// Returns the sum that the other janitors have reported for today.
+    /// Returns the total bytes and requests that the other janitors report having sent to buckets today.
     pub fn of_others<'a>(others: impl Iterator<Item = &'a pb::JanitorUpkeep>, now: Time) -> Spent {
         let mut sum = Spent { day: day(now), ..Spent::default() };
         for other in others.filter(|other| other.day == day(now)) {
@@ -151,8 +153,8 @@ impl Spent {
         }
     }
 
-    /// Counts a step, unless all janitors together have used up the day's bytes or requests. 0 means no
-    /// limit.
+    /// Charges a tiering step to today's budget, unless all janitors together have used up the day's bytes or
+    /// requests. A limit of 0 means no limit.
     pub fn take(
         &mut self,
         step: Step,

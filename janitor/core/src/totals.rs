@@ -1,12 +1,13 @@
-//! Propagates changed totals up to the root (TO-2), in waves of requests that can be sent concurrently.
+//! Propagates changed directory totals up to the root (TO-2), in waves of requests that can be sent
+//! concurrently.
 //!
-//! First, awaited children learn which directory counts them, and the counting of old directories advances a
-//! little. Then each report goes to its directory, which replies with its own report, until the root has
-//! replied. Only then are the inodes marked as propagated. If a janitor stops at any point, the next one
-//! therefore finds all of the remaining work.
+//! First, each child whose report a directory awaits is told which directory counts it, and the initial count
+//! of old directories advances a little. Then each report goes to its parent directory, which replies with
+//! its own report, until the root has replied. Only then are the inodes marked as propagated. If a janitor
+//! stops at any point, the next one therefore finds all of the remaining work.
 //!
-//! Each janitor lists the marks of its own shards, and climbs through any shard. Reports have versions, so
-//! climbs may overlap (TO-3).
+//! Each janitor lists the unpropagated inodes of its own shards, and propagates their totals through any
+//! shard (a climb). Reports have versions, so climbs may overlap (TO-3).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,26 +17,27 @@ use eggs_proto::{InodeId, ServiceError, ShardError, Time, pb};
 
 use crate::Share;
 
-/// Maximum number of counting steps in one directory per climb. The directory's totals are propagated after
-/// each climb.
+/// Maximum number of requests that count one directory's old entries in each propagation to the root (climb).
+/// The directory's totals are propagated after these requests.
 const COUNTING_STEPS: u32 = 16;
-/// Limit on the number of waves, higher than the depth of any tree. While directories are being moved, their
-/// reports can form a cycle.
+/// Limit on the waves of requests in one propagation of totals, higher than the depth of any tree. A limit is
+/// needed because reports can form a cycle while directories are being moved.
 const WAVES_MAX: u32 = 1 << 16;
 
-/// Tracks the instant up to which changes have reached the root. Readers of stored totals learn the totals'
-/// age from this.
+/// Tracks the instant up to which changes have been propagated into the root's totals. Readers of stored
+/// totals learn the totals' age from this.
 #[derive(Debug, Default)]
 pub struct Propagated {
-    /// The share of the last complete round, and the instant up to which that round has found all changes.
+    /// The shards (share) that this janitor's last complete round covered, and the instant up to which that
+    /// round has found all changes.
     own: Option<(Share, Time)>,
-    /// The instant for all shards, as reported by a map. A new registry leader learns it again from the
-    /// heartbeats.
+    /// The instant up to which the totals of all shards are propagated, according to the cluster map. A new
+    /// registry leader learns it again from the heartbeats.
     all: Time,
 }
 
 impl Propagated {
-    /// Notes a round that has listed all shards of `share`, and whose climbs were all
+    /// Records a round that has listed all shards of `share`, and whose propagations to the root were all
     /// [complete](Climb::is_complete).
     pub fn finished(&mut self, share: Share, current_to: Time) {
         self.own = Some((share, current_to));
@@ -50,13 +52,13 @@ impl Propagated {
     }
 }
 
-/// The work on one page of `ListUntold`.
+/// Propagates the changed totals from one page of `ListUntold` up to the root.
 #[derive(Debug, Default)]
 pub struct Climb {
     awaited: Vec<pb::CountIn>,
     /// Reports that have not been sent to their directories yet.
     waiting: BTreeMap<InodeId, pb::TotalsReport>,
-    /// The last report of each inode that was passed on.
+    /// The last totals report that was propagated for each inode.
     passed: BTreeMap<InodeId, pb::TotalsReport>,
     unpropagated: BTreeSet<InodeId>,
     waves: u32,
@@ -75,7 +77,7 @@ impl Climb {
     }
 
     /// Returns the next operations, each with an inode that identifies its shard. An empty result means that
-    /// the climb has ended. Every reply must be passed to [`Climb::answered`] before the next call.
+    /// the propagation has finished. Every reply must be passed to [`Climb::answered`] before the next call.
     pub fn next_wave(&mut self) -> Vec<(InodeId, Op)> {
         self.waves += 1;
         if !self.is_propagating {
@@ -116,13 +118,14 @@ impl Climb {
         }
     }
 
-    /// Returns whether this climb counted old entries, in which case the next climb probably has more to
-    /// count.
+    /// Returns whether this propagation counted entries that predate stored totals, in which case the next
+    /// one probably has more to count.
     pub fn has_counted(&self) -> bool {
         self.has_counted && !self.has_failed
     }
 
-    /// Returns whether everything that the page listed has reached the root. Only valid after the last wave.
+    /// Returns whether all changed totals on the page have been propagated to the root. Only valid after the
+    /// last wave of requests.
     pub fn is_complete(&self) -> bool {
         !self.has_counted && !self.has_failed
     }
@@ -138,7 +141,8 @@ impl Climb {
     }
 
     fn propagate(&mut self) -> Vec<(InodeId, Op)> {
-        // Skip a directory whose child is propagated now, because it will get a newer report.
+        // Skip a directory if the totals of one of its children are propagated in this wave, because the
+        // directory will then have a newer report.
         let above = self.waiting.values().map(|report| InodeId(report.counted_in)).collect::<BTreeSet<_>>();
         let is_circle = self.waiting.keys().all(|inode| above.contains(inode));
         let mut wave = Vec::new();

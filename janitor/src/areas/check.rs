@@ -1,5 +1,5 @@
-//! Checks the references that point out of an area, and rewrites the files that would leak outside contents
-//! (AR-5, AR-6, ADR 0077).
+//! Checks the references that point out of an access area, and rewrites the files that would leak contents
+//! from outside it (AR-5, AR-6, ADR 0077).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -16,21 +16,23 @@ use crate::context::JanitorContext;
 use crate::repair::scan::FILES_IN_FLIGHT;
 use crate::restripe::version::{RestripeOutcome, make_plain};
 
-/// Number of areas that are checked concurrently, so that a small area does not wait for the files of a large
-/// one.
+/// Number of access areas that are checked concurrently, so that a small area does not wait for the files of
+/// a large one.
 const CONCURRENT_AREAS_MAX: usize = 8;
-/// A file that borrows from more than this many files outside its area is rewritten without examining the
-/// rest.
+/// A file that shares data from more than this many files outside its access area is rewritten without
+/// examining the remaining source files.
 const OUTSIDE_MAX: usize = 1024;
-/// A check remembers this many purged lenders, and gives up after as many files that it cannot rewrite.
+/// The check of an access area remembers this many purged source files of shared data, and gives up after as
+/// many files that it cannot rewrite.
 const FILES_KEPT_MAX: usize = 1 << 20;
-/// A check ends if no step gets a reply for this long. Delegations expire sooner.
+/// The check of an access area is aborted if none of its requests gets a reply for this long. Delegations
+/// expire sooner.
 const STALLED_MAX: Duration = Duration::from_secs(10);
 const STEP_PAUSE: Duration = Duration::from_millis(50);
-/// A check that has ended early begins again after this time.
+/// An aborted check of an access area is restarted after this time.
 const PAUSE: Duration = Duration::from_secs(2);
 
-/// Checks the areas that `due` lists.
+/// Checks the access areas that `due` lists for references that point outside them.
 pub(super) async fn run(context: &JanitorContext, mut due: watch::Receiver<Vec<pb::Area>>) {
     let mut running = FuturesUnordered::new();
     let mut numbers = BTreeSet::new();
@@ -80,8 +82,8 @@ async fn check_and_report(
     area.number
 }
 
-/// Checks a marked tree, and returns the files that could not be rewritten. After an error, a retry may
-/// succeed.
+/// Checks an access area's marked tree for references that point outside it, and returns the files that could
+/// not be rewritten. After an error, a retry may succeed.
 pub(crate) async fn tree(context: &JanitorContext, area: &pb::Area) -> Result<Option<pb::UncheckedFiles>> {
     let mut check = AreaCheck {
         context,
@@ -122,7 +124,7 @@ pub(crate) async fn tree(context: &JanitorContext, area: &pb::Area) -> Result<Op
 struct AreaCheck<'a> {
     context: &'a JanitorContext,
     area: &'a pb::Area,
-    /// The purged lenders that were checked.
+    /// The purged source files of shared data that have already been checked.
     purged: BTreeSet<InodeId>,
     /// The files that cannot be rewritten. `first` contains the message for the first one.
     failed: BTreeSet<u64>,
@@ -132,7 +134,8 @@ struct AreaCheck<'a> {
 }
 
 impl AreaCheck<'_> {
-    /// Opens or rewrites the files of one reply and their purged lenders, and returns how many.
+    /// Makes each of these files that share data accessible in the area, or rewrites it. Does the same for
+    /// their purged source files, and returns the number of files handled.
     async fn borrowers(&mut self, mut waiting: Vec<pb::Borrower>) -> u32 {
         let context = self.context;
         let area = self.area.number;
@@ -172,7 +175,8 @@ impl AreaCheck<'_> {
         changed
     }
 
-    /// Returns whether a purged lender is seen for the first time, as far as the bounded set remembers.
+    /// Returns whether a purged source file of shared data is seen for the first time, as far as the bounded
+    /// set remembers.
     fn is_new(&mut self, lender: InodeId) -> bool {
         if self.purged.len() == FILES_KEPT_MAX {
             self.purged.clear();
@@ -197,8 +201,8 @@ impl AreaCheck<'_> {
         self.failed.insert(borrower.file);
     }
 
-    /// Tells the shard of `step` where the targets of its former names are. Returns how many entries that has
-    /// changed.
+    /// Tells the shard of `step` in which access areas the inodes that its former names point to are now.
+    /// Returns how many entries the shard has changed as a result.
     async fn departed(&mut self, step: &pb::MarkArea, targets: &[u64]) -> u32 {
         locate(self.context, step, targets)
             .await
@@ -223,11 +227,11 @@ async fn locate(context: &JanitorContext, step: &pb::MarkArea, targets: &[u64]) 
     answer.map_or(Ok(0), |(_, reply)| reply.map(|reply| reply.changed))
 }
 
-/// Checks a file that was published with lenders which may be outside its areas, and clears the file's mark
-/// for that.
+/// Checks a published file that shares data from files which may be outside its access areas, and clears the
+/// mark that requested this check.
 ///
-/// An area that is still being marked is left for a later round, because the lenders may be about to get the
-/// area's mark.
+/// An area whose tree is still being marked is left for a later round, because the source files may be about
+/// to get the area's mark.
 pub(crate) async fn published(context: &JanitorContext, marked: &pb::MarkedFile) -> Result<()> {
     let file = InodeId(marked.file);
     let areas =
@@ -257,21 +261,21 @@ pub(crate) async fn published(context: &JanitorContext, marked: &pb::MarkedFile)
 enum LeakVerdict {
     /// Readers of the file could fetch bytes from outside the area that are not part of the file.
     Leaks,
-    /// The file leaks nothing. `purged` contains the lenders inside the area that have pieces, but no entry
-    /// through which a check would find them.
+    /// The file leaks nothing. `purged` contains the source files inside the access area that share data from
+    /// other files themselves, but have no directory entry through which a check would find them.
     Harmless { purged: Vec<InodeId> },
 }
 
-/// Decides whether a file leaks data from outside the area. A lender inside the area is checked separately. A
-/// lender outside is harmless if the file contains all of it, and the same is true for that lender's own
-/// lenders.
+/// Decides whether a file leaks data from outside the access area through the files whose data it shares
+/// (lenders). A source file inside the area is checked separately. One outside is harmless if the file
+/// contains all of it, and the same is true for that source file's own sources.
 async fn judge(context: &JanitorContext, file: InodeId, area: u64) -> Result<LeakVerdict> {
     let mut waiting = vec![file];
     let mut outside = BTreeSet::new();
     let mut purged = Vec::new();
     while let Some(borrower) = waiting.pop() {
         for (lender, ranges) in context.upkeep.borrowed_ranges(borrower).await? {
-            // A lender can disappear when its borrower is restriped.
+            // A source file can disappear when the file that shares its data is restriped.
             let Some(found) = context.upkeep.attributes_of(lender).await? else { continue };
             let has_pieces = found.own_size.is_some();
             if found.areas.contains(&area) {
@@ -291,7 +295,8 @@ async fn judge(context: &JanitorContext, file: InodeId, area: u64) -> Result<Lea
     Ok(LeakVerdict::Harmless { purged })
 }
 
-/// Gives a file plain spans. `top` is the top of its area.
+/// Rewrites a file with plain spans, so that it shares no data. `top` is the top directory of its access
+/// area.
 async fn rewrite(context: &JanitorContext, borrower: &pb::Borrower, top: InodeId) -> Result<()> {
     let file = InodeId(borrower.file);
     let directory = first_directory(context, [InodeId(borrower.directory), top]).await?;

@@ -1,6 +1,6 @@
 //! Backup rounds for a bucket. A bucket also needs the contents of the files, so each round takes a snapshot
-//! of `/`, copies the spans that the bucket lacks, and then makes a cut (BK-6). Between rounds the task
-//! follows the logs, so that the stores need not keep them.
+//! of `/`, copies the spans that the bucket lacks, and then records a restore point (a cut) (BK-6). Between
+//! rounds the task keeps copying the metadata logs, so that the metadata daemons need not retain them.
 
 use std::time::Duration;
 
@@ -18,12 +18,13 @@ use super::state::BackupRoundStart;
 use super::{INTERVAL, check_if_asked, contents, open, scrub, snapshot};
 use crate::context::JanitorContext;
 
-/// The time from one cut to the next, while anything changes.
+/// The interval between restore points (cuts) in a bucket, while anything changes.
 const CUT_INTERVAL: Duration = Duration::from_secs(600);
 /// The first pause after a failed round. The pause doubles while rounds keep failing.
 const FIRST_RETRY: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
-/// Interval between rounds for an idle bucket, so that old cuts are removed.
+/// Interval between backup rounds to a bucket while nothing changes, so that old restore points (cuts) are
+/// still removed.
 const IDLE_INTERVAL: Duration = Duration::from_secs(3600);
 /// If the last round took longer than this, most spans are copied before the snapshot is taken, so that
 /// restriping is blocked only briefly.
@@ -39,7 +40,7 @@ pub(super) async fn run(context: &JanitorContext) {
                 tokio::time::sleep(INTERVAL).await;
                 continue;
             }
-            // The snapshot of a restored backup stays until the review.
+            // The snapshot of a restored backup is retained until an admin has reviewed the restore.
             let is_reviewed = |later: &pb::ClusterMapReply| awaits_review(&map) && !awaits_review(later);
             context.until(|later| bucket_id(later).is_some() || is_reviewed(later)).await;
             continue;
@@ -130,7 +131,7 @@ async fn round(
     }
     writer.follow(context).await?;
     if may_be_long && !writer.has_contents(asked_at(&map)) {
-        // Failures are reported by the second pass.
+        // Ignore failures in this preliminary copy. The second copy, after the snapshot, reports them.
         let _ = copy(context, writer, before, context.now()).await?;
     }
     let _no_restripes = context.backups.restripes.write().await;
@@ -144,7 +145,8 @@ async fn round(
     if let Err(why) = &copied
         && has_lost_copies(context, writer).await?
     {
-        // A new cut would not be complete to any instant, and would let the last complete one expire.
+        // A new restore point (cut) would not have complete file contents for any instant, and would let the
+        // last complete one expire.
         return Err(BackupError::Contents(why.clone()));
     }
     let is_held = context.backups.is_held();
@@ -184,7 +186,8 @@ async fn complete(
     Ok(copied.map(|()| instant))
 }
 
-/// Copies the spans of the files that were published between two instants, and follows the logs meanwhile.
+/// Copies the spans of the files that were published between two instants to the bucket, and keeps copying
+/// the metadata logs meanwhile.
 async fn copy(
     context: &JanitorContext,
     writer: &mut BackupWriter<ServedPlace>,
@@ -198,7 +201,7 @@ async fn copy(
         is_done.notify_one();
         Ok(copied)
     };
-    // A writer must not be cancelled, so this future ends by itself once copying is done.
+    // A backup writer must not be cancelled, so this future ends by itself once the spans are copied.
     let following = async {
         while tokio::time::timeout(INTERVAL, is_done.notified()).await.is_err() {
             follow(context, writer).await?;
@@ -208,7 +211,7 @@ async fn copy(
     tokio::try_join!(copying, following).map(|(copied, ())| copied)
 }
 
-/// Returns when a round is due: at `next` or later if something has changed, and immediately if a user
+/// Waits until a backup round is due: at `next` or later if something has changed, and immediately if a user
 /// requests one. `map` must be from before the last round.
 async fn follow_until_due(
     context: &JanitorContext,
@@ -228,7 +231,7 @@ async fn follow_until_due(
     follow_until(context, writer, map, next).await
 }
 
-/// Follows the logs until `next`, or until a user requests a round.
+/// Keeps copying the metadata logs until `next`, or until a user requests a backup round.
 async fn follow_until(
     context: &JanitorContext,
     writer: &mut BackupWriter<ServedPlace>,
@@ -247,7 +250,8 @@ async fn follow_until(
     Ok(())
 }
 
-/// Follows the logs, ignoring errors from the cluster, which may be responding again by the time of the cut.
+/// Copies new entries of the metadata logs. Ignores errors from the cluster, which may be responding again by
+/// the time of the next restore point (cut).
 async fn follow(context: &JanitorContext, writer: &mut BackupWriter<ServedPlace>) -> Result<(), BackupError> {
     match writer.follow(context).await {
         Err(BackupError::Source(_)) => Ok(()),

@@ -1,5 +1,5 @@
-//! Determines from the map when a place needs a round, so that an idle cluster writes nothing and its groups
-//! can sleep.
+//! Determines from the cluster map when a backup target needs a round, so that an idle cluster writes nothing
+//! and its Raft groups can sleep.
 
 use std::time::Duration;
 
@@ -10,11 +10,11 @@ use tokio::time::Instant;
 
 use crate::context::JanitorContext;
 
-/// An idle place is listed this often, to notice that files are gone.
+/// An idle backup target is listed this often, to detect missing backup files.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Waits until the place is out of date. `known_index` is the registry's log index from before the last
-/// round.
+/// Waits until the backup on this target is out of date. `known_index` is the registry's log index from
+/// before the last round.
 pub(super) async fn until_behind(
     context: &JanitorContext,
     id: BlockServiceId,

@@ -48,7 +48,7 @@ async fn try_clear(
     if let Some(unknown) = newest.filter(|newest| Time(newest.cut) > context.review().known_until) {
         lines::is_continued(context, context.registry.cluster(), id, &unknown).await?;
     }
-    // A janitor that has taken over may have chosen this disk.
+    // A janitor that has taken over the backups may have chosen this disk as a target, so fetch a fresh map.
     let map = context.registry.map(false).await.map_err(|error| BackupError::Source(error.to_string()))?;
     if context.is_chosen(&map) && !DestructiveWork::Thinning.waits(&map) && may_go() {
         tracing::info!(disk = %id, "removing the backup stored on a disk");

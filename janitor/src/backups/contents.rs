@@ -1,5 +1,5 @@
 //! Copies every span to a bucket, regardless of policies. This includes the spans of deleted files, and of
-//! files that only exist as lenders (BK-6).
+//! files that only exist because other files share their data (BK-6).
 
 use std::collections::BTreeSet;
 
@@ -18,14 +18,15 @@ use crate::repair::scan::present;
 const SHARDS_IN_FLIGHT: usize = 8;
 const FILES_IN_FLIGHT: usize = 8;
 const SPANS_IN_FLIGHT: usize = 4;
-/// A pass ends after this many consecutive failures, because the bucket is then probably offline.
+/// Copying to the bucket stops after this many consecutive failures, because the bucket is then probably
+/// offline.
 const FAILURES_MAX: u64 = 256;
 /// Total number of attempts for a span that repair changes while it is being copied.
 const TRIES_MAX: usize = 3;
 
 struct BucketCopyPass<'a> {
     context: &'a JanitorContext,
-    /// The directory to pass to the copy. Any directory works.
+    /// The directory argument that copying a span requires. Any directory works.
     beside: Directory,
     since: Time,
     until: Time,
@@ -60,8 +61,9 @@ pub(super) async fn copy(
     pass.failures.lock().first.take().map_or(Ok(()), Err)
 }
 
-/// Returns whether one of the files that [`copy`] would find was created by `instant`. The file may have been
-/// published later, but no row shows that, because a rename also sets the time of the last change.
+/// Returns whether any file that [`copy`] would still have to copy was created by `instant`. Such a file may
+/// have been published after `instant`, but its row cannot prove that, because a rename also sets the time of
+/// the last change.
 pub(super) async fn lacks_copies(
     context: &JanitorContext,
     shards: Vec<ShardId>,

@@ -15,7 +15,7 @@ use super::state::BackupRoundStart;
 use super::{INTERVAL, check_if_asked, open, scrub};
 use crate::context::JanitorContext;
 
-/// The time between rounds if garbage collection or a user is waiting for one.
+/// The time between backup rounds if garbage collection or a user is waiting for one.
 const INTERVAL_MIN: Duration = Duration::from_millis(500);
 
 /// Runs the backup rounds and scrubs of one disk. Never returns.

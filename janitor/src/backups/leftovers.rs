@@ -1,10 +1,10 @@
-//! Erases the blocks that a cluster wrote after the backup from which this cluster was restored.
+//! Erases the blocks that the original cluster wrote after the backup from which this cluster was restored.
 //!
 //! A restore skips the ids of these blocks (BK-4), so no file can use them. The blocks are kept while any
 //! backup of another lineage may reference them.
 //!
-//! A cluster that ran from older metadata has reused ids, usually on other disks. Its blocks are the ones
-//! from before the restore that their shard does not know.
+//! A cluster that ran from older metadata has reused block ids, usually on other disks. Its blocks are
+//! recognized as those that predate the restore and that their shard does not know.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,12 +18,12 @@ use eggs_rules::doubt::DestructiveWork;
 use crate::context::JanitorContext;
 use crate::unknown_blocks::{erase, next_page};
 
-/// The initial pause between sweeps. It doubles while work remains, because a bucket keeps the old backups
-/// for days.
+/// The initial pause between sweeps for blocks left over from before a restore. The pause doubles while work
+/// remains, because a bucket keeps the old backups for days.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(3600);
 
-/// Sweeps each disk and bucket once. Never returns.
+/// Erases the blocks left over from before a restore, once on each disk and bucket. Never returns.
 pub(super) async fn run(context: &JanitorContext) {
     let mut swept = BTreeSet::new();
     let mut pause = PAUSE_MIN;

@@ -36,14 +36,15 @@ impl BackupSource for JanitorContext {
         BackupReview::of(&self.map.get())
     }
 
-    /// A run only needs a unique id, so the time is good enough if the system's random source fails.
+    /// Returns a random number for the id of a backup run. The id only needs to be unique, so the time is
+    /// good enough if the system's random source fails.
     fn entropy(&self) -> u64 {
         getrandom::u64().unwrap_or_else(|_| self.boot ^ self.client.now().0)
     }
 }
 
-/// Refuses a cut while a host's clock is too far off for the others to trust it, because an effect could then
-/// appear to precede its cause.
+/// Refuses to create a backup's restore point (cut) while a host's clock is too far off for the others to
+/// trust it, because an effect could then appear to precede its cause.
 pub(super) fn check_clocks(map: &pb::ClusterMapReply) -> Result<(), BackupError> {
     let is_wrong = |store: &&pb::StoreInfo| {
         store.alive && Duration::from_nanos(store.clock_offset.unsigned_abs()) > CLOCK_AHEAD_MAX

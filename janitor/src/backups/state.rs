@@ -1,4 +1,5 @@
-//! Tracks the progress of each backup place, for the garbage horizon (BK-2) and for the registry.
+//! Tracks the progress of each backup target, in order to decide which garbage may be erased (BK-2) and to
+//! report to the registry.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,14 +14,14 @@ use tokio::sync::{RwLock, watch};
 
 use super::bucket::bucket_id;
 
-/// How long garbage collection waits for the rounds that it has requested.
+/// How long garbage collection waits for the backup rounds that it has requested.
 pub(crate) const CATCH_UP_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
 pub(crate) struct BackupTracker {
     state: watch::Sender<BackupTrackerState>,
-    /// A restripe drops the copies of spans, so it takes this lock for reading. That keeps it from running
-    /// between the copying and the cut (BK-6).
+    /// Keeps restripes from running between a bucket backup's copying of spans and its restore point (BK-6).
+    /// A restripe drops the bucket's copies of spans, so it takes this lock for reading.
     pub restripes: RwLock<()>,
 }
 
@@ -29,7 +30,7 @@ struct BackupTrackerState {
     disks: BTreeMap<BlockServiceId, BackupPlaceProgress>,
     bucket: Option<BackupPlaceProgress>,
     hold: Option<ActiveDrillHold>,
-    /// Number of requests for an early round.
+    /// Number of requests for an early backup round.
     hurries: u64,
 }
 
@@ -37,16 +38,17 @@ struct BackupTrackerState {
 struct BackupPlaceProgress {
     report: pb::BackupPlace,
     promise: BackupPromise,
-    /// Whether the place has every change that the map shows.
+    /// Whether the backup target has every change that the cluster map shows.
     is_idle: bool,
-    /// Whether the last finished round failed because of the place itself. Unlike
+    /// Whether the last finished backup round failed because of the backup target itself. Unlike
     /// [`BackupPromise::is_failing`], this stays set while the next round runs.
     has_failed: bool,
-    /// The value of [`BackupTrackerState::hurries`] when the place's last finished round began.
+    /// The value of [`BackupTrackerState::hurries`] when the last finished round to this backup target began.
     hurries: u64,
 }
 
-/// The promises that were in force when a drill began. They stay in force while the drill reads a backup.
+/// The backups' requirements on which garbage is retained (promises), as of the start of a restore drill.
+/// These stay in force while the drill reads a backup.
 #[derive(Debug)]
 struct ActiveDrillHold {
     until: Time,
@@ -54,7 +56,7 @@ struct ActiveDrillHold {
     bucket: Option<BackupPromise>,
 }
 
-/// The state at the start of a round.
+/// The tracker's state at the start of a backup round.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct BackupRoundStart {
     hurries: u64,
@@ -62,7 +64,8 @@ pub(super) struct BackupRoundStart {
 }
 
 impl BackupTracker {
-    /// Returns what the places currently need to be kept, or `None` if the cluster's level has no backups.
+    /// Returns which garbage must currently be retained for the backup targets, or `None` if the cluster's
+    /// feature level has no backups.
     pub fn promises(&self, map: &pb::ClusterMapReply) -> Option<BackupPromises> {
         map.backup_settings.as_ref()?;
         let state = self.state.borrow();
@@ -70,15 +73,16 @@ impl BackupTracker {
         let disks = state.disks.values().map(|progress| &progress.promise).chain(held).cloned().collect();
         let held = state.hold.as_ref().and_then(|hold| hold.bucket.clone());
         let present = state.bucket.as_ref().map(|progress| progress.promise.clone());
-        // The bucket's cuts are unknown until its task has started.
+        // The restore points (cuts) in the bucket are unknown until its backup task has started.
         let bucket = held.or(present).or_else(|| bucket_id(map).map(|_| BackupPromise::default()));
-        // A janitor that has just taken over has no places yet, but its predecessor's backups still count.
+        // A janitor that has just taken over has not selected any backup targets yet, but its predecessor's
+        // backups still count.
         let has_chosen = !state.disks.is_empty() || !map.block_services.iter().any(takes_backups);
         let are_disks_full = has_chosen && !full_classes(&Disks::of(map)).is_empty();
         Some(BackupPromises { disks, bucket, are_disks_full })
     }
 
-    /// Requests a round on each disk, and waits for the rounds to end.
+    /// Requests a backup round on each disk, and waits for the rounds to end.
     pub async fn catch_up(&self) {
         let hurries = self.hurry();
         let mut states = self.state.subscribe();
@@ -86,7 +90,7 @@ impl BackupTracker {
             !state.disks.is_empty() && state.disks.values().all(|progress| progress.hurries >= hurries)
         };
         let ended = async { _ = states.wait_for(have_ended).await };
-        // If a place takes longer, its garbage waits for the next collection.
+        // If a backup target takes longer, the garbage that it references waits for the next collection.
         let _ = tokio::time::timeout(CATCH_UP_MAX, ended).await;
     }
 
@@ -104,7 +108,7 @@ impl BackupTracker {
         }
     }
 
-    /// Makes the next rounds begin immediately. Returns the sequence number of this request.
+    /// Makes the next backup rounds begin immediately. Returns the sequence number of this request.
     pub(super) fn hurry(&self) -> u64 {
         let mut hurries = 0;
         self.state.send_modify(|state| {
@@ -153,7 +157,8 @@ impl BackupTracker {
         state.disks.iter().filter(|(_, progress)| progress.has_failed).map(|(&id, _)| id).collect()
     }
 
-    /// Returns the disks that are backup places, if the last round on each succeeded and no drill is running.
+    /// Returns the disks that are backup targets, if the last round on each succeeded and no restore drill is
+    /// running.
     pub(super) fn complete_disks(&self) -> Option<BTreeSet<BlockServiceId>> {
         let state = self.state.borrow();
         let is_complete = |progress: &BackupPlaceProgress| {
@@ -163,7 +168,7 @@ impl BackupTracker {
         (are_complete && state.hold.is_none()).then(|| state.disks.keys().copied().collect())
     }
 
-    /// Begins, extends or ends the hold that keeps backups in place for a drill.
+    /// Begins, extends or ends the period in which backups are protected from removal for a restore drill.
     pub(super) fn follow_hold(&self, map: &pb::ClusterMapReply, now: Time) {
         let until = Time(map.backup_settings.as_ref().map_or(0, |settings| settings.held_until));
         self.state.send_if_modified(|state| {
@@ -188,7 +193,7 @@ impl BackupTracker {
         });
     }
 
-    /// Records a round that has ensured that the place has everything up to `cut`.
+    /// Records a backup round after which the target has all changes up to the instant `cut`.
     pub(super) fn end_round(
         &self,
         id: BlockServiceId,
@@ -220,7 +225,7 @@ impl BackupTracker {
                 tracing::warn!(place = %id, problem, "a backup has failed");
             }
             progress.hurries = begun.hurries;
-            // Other errors are not caused by the disk.
+            // Only an error from the backup target itself counts as a failure of the disk.
             progress.has_failed = matches!(error, BackupError::Place(_));
             progress.promise.is_failing = progress.has_failed;
             progress.report.problem = problem;
@@ -231,12 +236,12 @@ impl BackupTracker {
         self.change(id, |progress| progress.report.problem.clear());
     }
 
-    /// Records that the place is up to date.
+    /// Records that a backup target is up to date.
     pub(super) fn rest(&self, id: BlockServiceId) {
         self.change(id, |progress| progress.is_idle = true);
     }
 
-    /// Records that the place may be out of date from now on.
+    /// Records that a backup target may be out of date from now on.
     pub(super) fn wake(&self, id: BlockServiceId, now: Time) {
         self.change(id, |progress| {
             if std::mem::take(&mut progress.is_idle) {
@@ -256,7 +261,8 @@ impl BackupTracker {
 }
 
 impl BackupPlaceProgress {
-    /// Creates the progress of a new place, which needs all blocks until its first cut.
+    /// Creates the progress record of a new backup target, which requires all blocks to be retained until its
+    /// first restore point (cut).
     fn new(id: BlockServiceId, now: Time) -> BackupPlaceProgress {
         let report = pb::BackupPlace { block_service: id.0, since: now.0, ..Default::default() };
         BackupPlaceProgress { report, ..BackupPlaceProgress::default() }
@@ -271,7 +277,7 @@ impl ActiveDrillHold {
     fn of(state: &BackupTrackerState) -> ActiveDrillHold {
         let mut disks = state.disks.values().map(|progress| progress.promise.clone()).collect::<Vec<_>>();
         if disks.is_empty() {
-            // This janitor has just taken over, and does not know what the drill reads.
+            // This janitor has just taken over, and does not know which backup the restore drill reads.
             disks.push(BackupPromise::default());
         }
         let bucket = state.bucket.as_ref().map(|progress| progress.promise.clone());

@@ -1,5 +1,5 @@
-//! Collects former attributes. The shards decide which ones to remove, and need only the instants of the
-//! snapshots to do so (SH-20).
+//! Removes the former attributes of inodes from history. The shards decide which ones to remove, and need
+//! only the instants of the snapshots to do so (SH-20).
 
 use std::time::Instant;
 
@@ -7,7 +7,8 @@ use eggs_proto::{ShardId, pb};
 
 use super::round::CollectionRound;
 
-/// Removes all that was due when the round began. A shard that fails is left to the next round.
+/// Removes all former attributes that were due when the round began. A shard that fails is left to the next
+/// round.
 pub(super) async fn collect(round: &CollectionRound<'_>, shards: Vec<u32>) {
     let pinned = round.pinned.clone();
     let removal = pb::Removal { pinned, pins_read_at: round.now.0, ..pb::Removal::default() };

@@ -65,7 +65,8 @@ struct BacklogCounter<'a> {
 }
 
 impl BacklogCounter<'_> {
-    /// Counts in all directories that are or were below the directory of a job.
+    /// Counts the entries due for removal in all directories that are or were below the directory of a
+    /// collection job.
     async fn of_jobs(mut self) -> Result<(), BacklogCountError> {
         let share = self.round.share;
         for shard in ShardId::all().filter(|&shard| share.owns(shard)) {
@@ -88,7 +89,7 @@ impl BacklogCounter<'_> {
         Ok(())
     }
 
-    /// Counts in the other directories of a host that are due.
+    /// Counts the entries due for removal in a host's due directories that no collection job covers.
     async fn of_host(mut self, host: ShardId) -> Result<(), BacklogCountError> {
         let share = self.round.share;
         let mut op = first_due(self.round.context, share);
@@ -118,8 +119,8 @@ impl BacklogCounter<'_> {
         effort(self.round.context).doubled(1)
     }
 
-    /// Counts in the directories that are or were below a job's directory if `of_jobs` is set, and in the
-    /// other directories otherwise.
+    /// Counts the entries due for removal in some of `directories`: those that are or were below a job's
+    /// directory if `of_jobs` is set, and the others otherwise.
     async fn count_all(&mut self, directories: Vec<InodeId>, of_jobs: bool) -> Result<(), BacklogCountError> {
         for together in directories.chunks(PLACES_TOGETHER) {
             self.begin_request()?;
@@ -137,7 +138,8 @@ impl BacklogCounter<'_> {
         Ok(())
     }
 
-    /// Counts in one directory. `directories` is the number of directories that are read concurrently.
+    /// Counts the entries due for removal in one directory. `directories` is the number of directories that
+    /// are read concurrently.
     async fn count(
         &self,
         directory: InodeId,

@@ -1,7 +1,8 @@
-//! A collection job, which scans every directory with dead entries that is or was below the job's directory.
+//! A collection job, which scans every directory with deleted entries that is or was below the job's
+//! directory.
 //!
-//! A single janitor stores its position in the registry. Several janitors do one part each, and keep their
-//! positions in memory.
+//! A janitor that does the job alone stores its position in the registry. Several janitors do one part each,
+//! and keep their positions in memory.
 
 use bytes::Bytes;
 use eggs_client::ClientError;
@@ -24,7 +25,8 @@ pub(super) fn next(context: &JanitorContext) -> Option<pb::Job> {
     open.into_iter().find(|job| share != Share::NONE && !parts.has(job.id, share))
 }
 
-/// Ends the jobs whose parts are all done. Only the chosen janitor does this.
+/// Completes the collection jobs whose parts all janitors have finished. Only the chosen (lead) janitor does
+/// this.
 pub(super) fn end_whole(context: &JanitorContext) {
     if !context.works() {
         return;
@@ -83,7 +85,8 @@ impl<'a> JobAttempt<'a> {
         let share = context.maintenance_share();
         let cursor =
             job.progress.as_ref().and_then(|progress| <[u8; 8]>::try_from(&progress.cursor[..]).ok());
-        // Ids of directories begin with their shard. All shares are done up to the cursor.
+        // Ids of directories begin with their shard, so the stored cursor also identifies the shard. Every
+        // janitor's share is finished up to that cursor.
         let last = cursor.map_or(InodeId::NULL, |cursor| InodeId(u64::from_be_bytes(cursor)));
         let before = before.filter(|before| before.job == job.id);
         JobAttempt {
@@ -162,7 +165,8 @@ impl<'a> JobAttempt<'a> {
             for together in directories.chunks(PLACES_TOGETHER).take_while(|_| !round.is_stopped()) {
                 for &directory in together {
                     let places = known.of(&round, directory, together).await.map_err(why)?;
-                    // The names of an anchor may be anywhere.
+                    // The hidden directory of a hard-linked file (anchor) always counts as below the job's
+                    // directory, because the file's links may be anywhere.
                     let is_below =
                         directory.is_anchor() || places.is_below(directory, InodeId(job.directory));
                     if is_below {

@@ -1,4 +1,4 @@
-//! Enforces the history limit below a directory: counts the dead entries, and has the collector remove the
+//! Enforces the history limit below a directory: counts the deleted entries, and has the collector remove the
 //! oldest (GC-17).
 
 use std::collections::BTreeMap;
@@ -20,7 +20,8 @@ use crate::context::JanitorContext;
 /// nor removed.
 const COUNTED_MAX: usize = 1 << 20;
 
-/// Removes the history below `top` that exceeds `bytes`. Returns the bytes that the limit cannot remove.
+/// Removes the history below `top` that exceeds `bytes`. Returns how many bytes of history cannot be removed
+/// to meet the limit.
 pub(crate) async fn enforce(context: &JanitorContext, top: InodeId, bytes: u64) -> Result<u64, ClientError> {
     let HistoryLimitCount { history, oldest } = HistoryLimitCount::of(context, top).await?;
     let usage = context.client.census_within(Census::PATIENCE).await?.usage(top).await?;
@@ -48,8 +49,8 @@ pub(crate) async fn enforce(context: &JanitorContext, top: InodeId, bytes: u64) 
 
 struct HistoryLimitCount {
     history: HistoryTally,
-    /// Each directory that was reached, with the oldest death in it that the limit may remove. This also
-    /// keeps a moved directory from being counted twice.
+    /// Each directory that the count has reached, with the oldest deletion time among its entries that may be
+    /// removed to meet the limit. This also keeps a moved directory from being counted twice.
     oldest: BTreeMap<InodeId, Time>,
 }
 
@@ -118,7 +119,8 @@ impl HistoryLimitCount {
     }
 }
 
-/// Returns the subdirectories that have history, and the anchors of the directory's hard links.
+/// Returns the subdirectories that have history, and the hidden directories (anchors) of the directory's
+/// hard-linked files.
 async fn below(
     context: &JanitorContext,
     census: &Census,

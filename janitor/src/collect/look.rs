@@ -1,4 +1,4 @@
-//! Scans the dead entries of one directory page by page, and removes those that are due.
+//! Scans the deleted entries of one directory page by page, and removes those that are due.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Instant;
@@ -21,7 +21,7 @@ use pb::JanitorTaskKind::JanitorTaskCollect as Collect;
 use super::pace::{effort, rest};
 use super::round::{CollectionRound, DECIDED_FOR};
 
-/// The outcome for an entry that is due.
+/// The outcome for a deleted entry that is due for removal.
 enum DueEntryOutcome {
     /// The directory's shard is asked to remove the entry.
     Local,
@@ -33,7 +33,7 @@ enum DueEntryOutcome {
     Absent,
     /// The entry is on the path to this snapshot.
     Pinned(pb::Pin),
-    /// The entry owns a directory that has dead entries (GC-7).
+    /// The entry owns a directory that still contains deleted entries (GC-7).
     Filled,
     /// The entry cannot be removed yet. The scan is repeated soon.
     Postponed,
@@ -84,13 +84,13 @@ impl<'a> CollectionScan<'a> {
                 Err(error) => return Err(error),
             }
         }
-        // A deleted tree may lead into the shards of other janitors, which count their directories
-        // themselves.
+        // Record snapshot-retained data only for this janitor's own shards. A deleted tree may lead into the
+        // shards of other janitors, which count their directories themselves.
         let is_own = self.round.share.owns(self.directory.shard());
         let pinned = if is_own { self.visit.pinned } else { Sum::default() };
         context.pinned.lock().set(self.directory, pinned, self.visit.next());
         context.board.update(Collect, 0, context.now(), |task| task.state.clear());
-        // The shard schedules no scan of a directory without dead entries, whatever time it was given.
+        // The shard schedules no scan of a directory without deleted entries, whatever time it was given.
         let next = self.visit.next();
         let pinned_bytes = self.visit.pinned.bytes;
         if self.planned.is_some_and(|planned| self.left.is_empty || (planned, 0) == (next, pinned_bytes)) {
@@ -117,8 +117,8 @@ impl<'a> CollectionScan<'a> {
         context.settled.lock().resume(self.directory, stamp, keepers.pins(), &mut self.visit)
     }
 
-    /// Remembers the outcome for a large directory. The scan of an anchor depends on names elsewhere, so it
-    /// is always repeated.
+    /// Remembers the outcome of scanning a large directory. The hidden directory of a hard-linked file
+    /// (anchor) is always scanned again, because its outcome depends on names elsewhere.
     async fn remember(&self) {
         let is_large = self.seen.saturating_sub(self.gone.entries + self.absent) >= LARGE_ENTRIES;
         if !is_large || self.directory.is_anchor() {
@@ -194,7 +194,8 @@ impl<'a> CollectionScan<'a> {
             }
             entries.skip_deaths_since(self.visit.skips_since());
             let limit = effort.page_entries(looks.load(Ordering::Relaxed));
-            // Read the next entries while removing the previous ones, unless those are too few for a step.
+            // Read the next entries while removing the previous ones, unless those are too few to fill a
+            // removal request.
             let full = if due.len() >= effort.step_entries() { std::mem::take(&mut due) } else { Vec::new() };
             let is_removing = AtomicBool::new(true);
             let removal =
@@ -227,7 +228,7 @@ impl<'a> CollectionScan<'a> {
         effort: Effort,
         are_last: bool,
     ) -> Result<(), ClientError> {
-        // An older name of an inode has died earlier, and must be removed first (GC-2).
+        // An inode's older name was deleted earlier, and must be removed first (GC-2).
         due.sort_by_key(|entry| entry.died_at);
         let fates = stream::iter(due).map(|entry| async { (self.check(&entry).await, entry) });
         let fates: Vec<_> = fates.buffered(effort.steps()).collect().await;
@@ -243,8 +244,8 @@ impl<'a> CollectionScan<'a> {
         }
         if result.is_ok() && !self.round.is_stopped() {
             let steps = local.chunks(effort.step_entries());
-            // Most directories need one step, so the time of the next scan is sent with that step. The time
-            // must be correct even if entries are left.
+            // Most directories need only one removal request, so the time of the next scan is sent with that
+            // request. The time must be correct even if some entries are not removed.
             self.planned = (are_last && steps.len() == 1).then(|| self.visit.soonest());
             let replies = join_all(steps.map(|step| self.collect(step))).await;
             let mut local = local.into_iter();
@@ -274,8 +275,8 @@ impl<'a> CollectionScan<'a> {
         self.round.context.upkeep.collect(op, self.planned).await
     }
 
-    /// Checks what the directory's shard cannot see, and removes the entry if that takes a transaction. Most
-    /// entries need no request.
+    /// Checks the conditions for removing an entry that the directory's shard cannot check itself, and
+    /// removes the entry if that needs a transaction. Most entries need no request.
     async fn check(&self, entry: &pb::Entry) -> Result<DueEntryOutcome, ClientError> {
         let CollectionRound { context, keepers, level, .. } = self.round;
         let way = match keepers.pin_behind(&context.upkeep, entry).await {
@@ -358,7 +359,8 @@ impl<'a> CollectionScan<'a> {
                     gone.add(bytes);
                     self.gone.add(bytes);
                     has_blocks |= bytes > u64::from(DEFAULT_INLINE_BYTES);
-                    // The count does not know the sizes of files on other shards.
+                    // Subtract the size that the backlog count used, which does not know the sizes of files
+                    // on other shards.
                     context.backlog.lock().removed(size(&entry), now);
                 }
                 DueEntryOutcome::Absent => self.absent += 1,
@@ -427,7 +429,7 @@ fn local_fate(entry: &pb::Entry, index: u32, reply: &pb::CollectReply) -> DueEnt
     }
 }
 
-/// Returns whether a directory has dead entries. Also returns false if the shard refuses the request.
+/// Returns whether a directory has deleted entries. Also returns false if the shard refuses the request.
 async fn has_dead_entries(upkeep: &Upkeep, directory: InodeId) -> Result<bool, ClientError> {
     match upkeep.dead_entries(directory).next_page(1).await {
         Ok(page) => Ok(page.is_some_and(|page| !page.is_empty())),

@@ -24,11 +24,11 @@ use crate::context::JanitorContext;
 
 /// Policies are read again after this time, because users may have changed them.
 pub(super) const DECIDED_FOR: Duration = Duration::from_secs(10);
-/// Maximum number of directories whose places are fetched in one request.
+/// Maximum number of directories whose parents and policies (places) are fetched in one request.
 pub(super) const PLACES_TOGETHER: usize = 64;
 
-/// A cache of recently read directory places. Older ones are read again, because users may have changed
-/// policies.
+/// A cache of the recently read parents and policies (places) of directories. Older entries are read again,
+/// because users may have changed policies.
 pub(super) struct PlacesCache {
     places: Places,
     since: Instant,
@@ -39,8 +39,8 @@ impl PlacesCache {
         PlacesCache { places: Places::default(), since: Instant::now() }
     }
 
-    /// Returns the places, including all that determine the rule of `directory`. If a request is needed, it
-    /// also prefetches the `upcoming` directories.
+    /// Returns the cached parents and policies, including all that determine the retention rule of
+    /// `directory`. If a request is needed, it also prefetches the `upcoming` directories.
     pub async fn of(
         &mut self,
         round: &CollectionRound<'_>,
@@ -66,7 +66,7 @@ impl PlacesCache {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct EnforcedHistoryLimit {
     pub cut: RetentionCutoff,
-    /// The limit in bytes from which the cut was computed.
+    /// The history limit in bytes from which the cutoff time was computed.
     pub bytes: u64,
 }
 
@@ -79,18 +79,19 @@ pub(super) struct CollectionRound<'a> {
     /// The time when the snapshots were read. An entry is due if it was due then (GC-5).
     pub now: Time,
     pub grace_ns: u64,
-    /// The cluster's level.
+    /// The cluster's feature level.
     pub level: u32,
     pub share: Share,
     pub job: Option<&'a pb::Job>,
     pub limit: Option<EnforcedHistoryLimit>,
     stopped: AtomicBool,
-    /// The longest retention, read when the first anchor is scanned.
+    /// The cluster's longest retention, read when the first hidden directory of a hard-linked file (anchor)
+    /// is scanned.
     longest: OnceCell<Longest>,
 }
 
 impl<'a> CollectionRound<'a> {
-    /// Reads the snapshots.
+    /// Creates a collection round by reading the current snapshots.
     pub async fn read(context: &'a JanitorContext, share: Share) -> Result<CollectionRound<'a>, ClientError> {
         let keepers = context.upkeep.keepers().await?;
         let pinned = collect::instants(keepers.pins());
@@ -139,7 +140,7 @@ impl<'a> CollectionRound<'a> {
         if self.limit.is_some() { Destroyer::HistoryLimit } else { Destroyer::Collection }
     }
 
-    /// Stops the round if a user has raised or removed its limit.
+    /// Stops the round if a user has raised or removed the history limit that the round enforces.
     async fn check_limit(&self) -> Result<(), ClientError> {
         let Some(limit) = self.limit else { return Ok(()) };
         let report = self.context.upkeep.stored_totals(limit.cut.top).await?;
@@ -148,7 +149,8 @@ impl<'a> CollectionRound<'a> {
         Ok(())
     }
 
-    /// Fetches all places that determine a directory's rule from the shards, and rechecks the round's limit.
+    /// Fetches the parents and policies that determine a directory's retention rule from the shards, and
+    /// rechecks the history limit that the round enforces.
     pub async fn learn(&self, places: &mut Places, directory: InodeId) -> Result<(), ClientError> {
         self.check_limit().await?;
         if directory.is_anchor() {
@@ -241,13 +243,13 @@ impl<'a> CollectionRound<'a> {
         (directory, gone, left)
     }
 
-    /// Lets the shards forget former parents that keep nothing any more, and returns the rule for a directory
-    /// whose places are known.
+    /// Lets the shards forget former parent directories that no longer retain any history. Returns the
+    /// retention rule of a directory, whose parents and policies must be in `places`.
     async fn decide(&self, places: &mut Places, directory: InodeId) -> Result<Rule, ClientError> {
         let pins = self.keepers.pins();
         let upkeep = &self.context.upkeep;
-        // While a shard on a snapshot's path does not reply, the former parents are kept, but the entries are
-        // still collected.
+        // If a shard with one of a snapshot's ancestor directories does not reply, the former parents are not
+        // forgotten, but the entries are still collected.
         if places.has_former_parents(directory)
             && let Ok(ways) = self.keepers.ways(upkeep).await
         {

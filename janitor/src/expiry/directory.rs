@@ -22,8 +22,8 @@ use super::{ExpiryRound, expiry_of};
 use crate::aging::{AgingScan, AgingScanResult, WHOLE_INTERVALS, is_gone};
 use crate::context::PAGE;
 
-/// Maximum age of a listing from which files are deleted. An unlink does not notice that its file was
-/// touched, or that its directory was moved.
+/// Maximum age of a listing from which expired files are deleted. The age is limited because an unlink does
+/// not detect that the file was touched, or that its directory was moved, since the listing.
 const LISTING_AGE_MAX: Duration = Duration::from_secs(10);
 /// Number of concurrent requests that check whether files are open.
 const STATS_IN_FLIGHT: usize = 32;
@@ -86,8 +86,8 @@ impl ExpiryRound<'_> {
         Ok(look.end(agenda, BTreeSet::new(), interval))
     }
 
-    /// Returns the entries that are due, each with the inode that its unlink must expect. Adds the entries
-    /// that are due later to the agenda.
+    /// Returns the entries that have expired, each with the inode that its unlink must expect. Adds the
+    /// entries that expire later to the schedule (`agenda`).
     fn due_among(
         &self,
         entries: Vec<pb::Entry>,
@@ -107,8 +107,8 @@ impl ExpiryRound<'_> {
         due
     }
 
-    /// Postpones the files that a program has open to a later round. A log may be quiet for a long time, and
-    /// a database may write only its journal.
+    /// Postpones the expiry of files that a program has open to a later round. Such files may be old but in
+    /// use: a log may be quiet for a long time, and a database may write only its journal.
     async fn without_open(
         &self,
         due: Vec<(pb::Entry, InodeId)>,
@@ -133,9 +133,9 @@ impl ExpiryRound<'_> {
     }
 
     /// Determines whether files in a directory may expire. The policy is read before the path, so a directory
-    /// that moves in between counts as just placed.
+    /// that is moved in between counts as having just got its path.
     async fn standing(&self, directory: InodeId) -> Result<DirectoryExpiryStatus, ClientError> {
-        // A pause must be seen during a long round.
+        // Refresh the map, so that even a long round notices if an operator pauses deletions.
         self.context.map.refresh();
         let age_ns = expiry_of(self.context, &mut Places::default(), directory).await?.age_ns;
         if age_ns == ALL_TIME {
@@ -153,8 +153,8 @@ impl ExpiryRound<'_> {
             }
             let entry = self.context.upkeep.entry_of_directory(here).await?;
             let Some(DirectoryEntry { parent, name, since, .. }) = entry else { break };
-            // An upload must expire as a whole, or its object would lack parts. A move removes its source, so
-            // its copy must stay complete.
+            // A multipart upload must expire as a whole, or its object would lack parts. The copy that a move
+            // is building must stay complete, because the move removes its source.
             if name == UPLOADS || name.starts_with(MOVING.as_bytes()) {
                 return Ok(DirectoryExpiryStatus::Spared);
             }
@@ -185,7 +185,7 @@ impl ExpiryRound<'_> {
                     metrics::counter!("eggs_janitor_expired_files_total").increment(1);
                     self.deleted += 1;
                 }
-                // The next walk sees that change.
+                // The file was removed or replaced in the meantime, which the next walk will notice.
                 Err(error) if is_gone(&error) => {}
                 Err(error) => {
                     self.failed(&error);

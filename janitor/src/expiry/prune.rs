@@ -42,7 +42,7 @@ impl ExpiryRound<'_> {
         }
     }
 
-    /// Returns the parent if the directory is gone.
+    /// Removes one empty directory if possible. Returns its parent if the directory is now gone.
     async fn prune_one(&self, directory: InodeId) -> Result<Option<InodeId>, ClientError> {
         let client = &self.context.client;
         let own = client.stat_inode(directory).await?;
@@ -68,8 +68,8 @@ impl ExpiryRound<'_> {
         Ok(Some(entry.parent))
     }
 
-    /// Renames an object that was moved out of a directory's way back to its original name, unless that name
-    /// is taken again.
+    /// Restores the original name of an object that was renamed to free that name for the `removed`
+    /// directory, unless the name is in use again.
     async fn give_name_back(&self, removed: &DirectoryEntry) -> Result<(), ClientError> {
         let Some(beside) = key::beside(&removed.name) else { return Ok(()) };
         let parent = self.context.client.names_in(removed.parent, format!("inode {}", removed.parent))?;

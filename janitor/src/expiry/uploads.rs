@@ -29,7 +29,8 @@ impl ExpiryRound<'_> {
             }
             let due_after = |age_ns: u64| Time(entry.created_at.0.saturating_add(age_ns));
             let mut due_at = due_after(age_ns);
-            // The policy has the shortest time of all rules, and the rule for this key may have a longer one.
+            // The `expire` policy has the shortest time among all lifecycle rules, and the rule for this
+            // upload's key may have a longer one.
             if due_at <= context.now() {
                 due_at = due_after(rules.upload_age_ns(&self.key_of(entry.target).await?, age_ns));
             }
@@ -52,8 +53,8 @@ impl ExpiryRound<'_> {
         Ok(Record::read(&xattrs, upload.0, (0, 0)).key.unwrap_or_default())
     }
 
-    /// Removes the parts and then the directory, as the gateway does. A completion that is in progress either
-    /// fails or has already borrowed the parts.
+    /// Removes an upload's parts and then its directory, as the gateway does. A completion that is in
+    /// progress either fails or already shares the parts' data.
     async fn end_upload(&mut self, uploads: InodeId, upload: Entry) -> Result<(), ClientError> {
         let context = self.context;
         let options = ListOptions { page: PAGE, ..ListOptions::default() };

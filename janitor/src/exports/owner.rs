@@ -1,8 +1,8 @@
-//! Keeps a cluster that runs from an image of this cluster's machines out of an export's bucket. Unlike a
-//! copy, an image has the same store fingerprints.
+//! Keeps a cluster that runs from a disk image of this cluster's machines out of an export's bucket. Unlike a
+//! copy, an image has the same fingerprints for its metadata daemons' data directories.
 //!
-//! The bucket stores the latest [leader epoch](eggs_proto::leader_epochs) in a directory marker, which programs do
-//! not mistake for a file.
+//! The bucket stores the latest [leader epoch](eggs_proto::leader_epochs) in a directory marker, which
+//! programs do not mistake for a file.
 
 use eggs_cloud::{Bucket, ErrorKind, Metadata};
 use eggs_proto::names::EXPORT_OWNER;
@@ -30,8 +30,8 @@ pub(super) async fn mark(
     unless_refused(bucket.put(&key, Vec::new(), &metadata).await)
 }
 
-/// Ignores a refusal. If the server does not support markers, or the credentials do not cover this one, the
-/// export runs without it.
+/// Ignores a bucket's refusal of a request for the ownership marker. If the server does not support directory
+/// markers, or the credentials do not cover this one, the export runs without it.
 fn unless_refused<T: Default>(answer: eggs_cloud::Result<T>) -> Result<T, ExportRoundError> {
     match answer {
         Err(error) if error.may_concern_one_key() && error.kind() != ErrorKind::Away => {

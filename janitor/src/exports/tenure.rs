@@ -19,14 +19,15 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::context::JanitorContext;
 
-/// Interval between confirmations, short enough that several attempts fit into one [`TENURE`].
+/// How often a janitor confirms its export assignments with the registry. Several attempts must fit into one
+/// [`TENURE`].
 const CONFIRM_EVERY: Duration = Duration::from_secs(2);
 
 /// A map, and a time from before the registry confirmed it as current.
 #[derive(Clone)]
 struct Confirmed {
     map: Arc<pb::ClusterMapReply>,
-    /// This time comes from [`steady_time`].
+    /// When the confirmation was requested, according to [`steady_time`].
     asked_at: Duration,
 }
 

@@ -1,4 +1,4 @@
-//! A janitor that repairs far more slowly than the others leaves its share to them (JA-19).
+//! Makes a janitor that repairs far more slowly than the others hand its share of the work to them (JA-19).
 
 use std::convert::Infallible;
 use std::sync::atomic::Ordering;

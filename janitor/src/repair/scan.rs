@@ -20,8 +20,8 @@ pub(crate) const FILES_IN_FLIGHT: usize = 16;
 /// Number of shards whose first page is fetched concurrently. While repair saturates the links, each reply is
 /// slow.
 const SHARDS_IN_FLIGHT: usize = 32;
-/// A span that has been in progress for this long is moved off a disk. Most are complete before that and need
-/// no attention.
+/// A span that is still being written is moved off a disk only after this time. Most spans are complete
+/// before that and need no special handling.
 const IN_PROGRESS: Duration = Duration::from_secs(10);
 /// A block that was not written within this time after its span was placed is no longer expected. A live
 /// writer would have had it placed elsewhere before then. If the block still arrives, the next search of the
@@ -106,8 +106,8 @@ async fn on_disk_of_shard(
     found: &mut impl FnMut(SpanKey, &Span),
 ) -> Result<u64, ClientError> {
     let mut waiting = 0;
-    // Between two pages, a span can join a file on an earlier page (SH-34), so a disk that seems empty is
-    // listed twice.
+    // Between two pages, a span can be attached to a file that was on an earlier page (SH-34), so a disk that
+    // seems empty is listed twice.
     let mut is_repeated = page.more;
     loop {
         let next = page.files.last().filter(|_| page.more).map(|last| InodeId(last.file));
@@ -166,9 +166,9 @@ async fn is_waited_for(
     let changed_at = Time(file.deadline.saturating_sub(EDEN_DEADLINE.as_nanos() as u64));
     let unchanged = context.now().since(changed_at);
     let mut spans = present(context.upkeep.spans_in_writing(id).await)?;
-    // Copies of blocks have no spans of their own: soon they belong to a span, or they are garbage.
+    // A file without spans contains copies of blocks, which will soon either belong to a span or be garbage.
     let Some(last) = spans.pop() else {
-        // If the file is gone, its span may have joined a file that was listed earlier (SH-34).
+        // If the file is gone, its span may have been attached to a file that was listed earlier (SH-34).
         let now = context.upkeep.files_of_service(id.shard(), service.0, InodeId(id.0 - 1), 1).await?;
         return Ok(unchanged < WRITTEN_WITHIN || now.files.first().is_none_or(|first| first.file != id.0));
     };

@@ -30,7 +30,7 @@ const LOST_TIMEOUT: Duration = Duration::from_secs(5);
 const SLOW_AFTER: Duration = Duration::from_secs(3);
 /// How often a long repair checks that it is still needed.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(3);
-/// Appended to the error when there is no place for the span of an unpublished file.
+/// Appended to the error when no disk has space for the span of an unpublished file.
 const UNFINISHED: &str = "; the file is unfinished, and is removed an hour after its writer has stopped";
 
 /// Blocks that are missing or damaged, although their disk works.
@@ -97,7 +97,7 @@ pub(crate) async fn fix(
     }
 }
 
-/// Moves a span from the last bucket to the disks.
+/// Moves a span back to the disks when the last bucket is being drained.
 async fn return_to_disks(
     context: &JanitorContext,
     file: InodeId,
@@ -208,8 +208,9 @@ async fn replace(
             cannot_be_read = false;
             continue;
         }
-        // Even a span that has lost too much is tried, because a disk that should not be read may still
-        // return its blocks. Blocks that can be read are moved even if the others cannot be rebuilt.
+        // Even a span that has lost more blocks than its parity covers is tried, because a disk that should
+        // not be read may still return its blocks. Blocks that can be read are moved even if the others
+        // cannot be rebuilt.
         let steps = need.steps(cannot_be_read);
         let Some(most) = steps.first().map(Vec::len) else {
             return Ok(SpanRepairResult { replaced, block_bytes: need.block_bytes, lost: cannot_be_read });
@@ -343,7 +344,7 @@ async fn change_copy(
 enum BlockReplacementFailure {
     /// The copies were abandoned, because their host is slow or the span has changed.
     Left,
-    /// This janitor is too slow, and has no share any more.
+    /// This janitor is too slow, and its share of the work was given to others.
     Relieved,
     /// A block service does not accept its copy.
     Block(u64, String),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-/// The progress of a disk.
+/// The progress of repairing one disk.
 #[derive(Debug, Clone, Default)]
 pub(super) struct DiskRepairTally {
     pub done: u64,
@@ -19,8 +19,8 @@ pub(super) struct DiskRepairTally {
     /// Number of spans that will be retried. `trouble` is the reason for the last failure.
     pub failed: u64,
     pub trouble: String,
-    /// The previous round's total, used until this round has found everything. On a large disk that takes
-    /// minutes.
+    /// The previous round's total bytes, used until this round has found all spans on the disk. On a large
+    /// disk that takes minutes.
     bytes_expected: u64,
     /// Whether any round has searched the whole disk.
     pub was_counted: bool,

@@ -24,7 +24,8 @@ const REST_MAX: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub(super) struct Yielding {
     are_users_busy: watch::Sender<bool>,
-    /// Locked for the duration of a turn. Contains the time at which the pause after the last turn ends.
+    /// Locked during each repair while repairs yield to users. Contains the time at which the pause after the
+    /// last such repair ends.
     turn: Mutex<Option<Instant>>,
 }
 

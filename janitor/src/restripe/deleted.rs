@@ -1,5 +1,5 @@
-//! Handles deleted versions, which a restripe does not rewrite. Where no layout is set, their spans are made
-//! fitted, so that they adapt to the drives from now on.
+//! Handles deleted versions, which a restripe does not rewrite. Where no layout is set, their spans are
+//! switched to automatically chosen (fitted) layouts, so that they adapt to the drives from now on.
 
 use std::ops::ControlFlow;
 
@@ -12,8 +12,8 @@ use crate::claims::RecentClaims;
 use crate::context::JanitorContext;
 use crate::jobs;
 
-/// Makes the spans fitted for everything that was deleted in a directory, and in its deleted subdirectories.
-/// Returns `Break` if the job must stop.
+/// Switches the spans of everything that was deleted in a directory, or in its deleted subdirectories, to
+/// automatically chosen layouts. Returns `Break` if the job must stop.
 pub(super) async fn let_follow(
     context: &JanitorContext,
     claims: &RecentClaims,

@@ -1,5 +1,5 @@
-//! Restripes the versions that their writers have marked, so that a constantly changing file does not keep
-//! its whole history alive.
+//! Restripes the file versions that their writers have marked for it, so that a constantly changing file does
+//! not keep its whole history alive.
 //!
 //! The rounds of `garbage` find the shards that have such versions, so an idle cluster gets no further
 //! requests.
@@ -32,8 +32,9 @@ async fn of_shard(context: &JanitorContext, shard: ShardId) -> Result<(), Client
     loop {
         let mut page = context.upkeep.marked_of_shard(shard, after, PAGE).await?;
         after = page.files.last().map_or(after, |last| InodeId(last.file));
-        // Check these files first, because readers wait for them. A file that its writer has also marked is
-        // restriped in a later round.
+        // First check the files that may share data from outside their access areas, because readers wait for
+        // that check. If its writer has also marked such a file for restriping, that happens in a later
+        // round.
         let unchecked =
             page.files.extract_if(.., |marked| !marked.unchecked_areas.is_empty()).collect::<Vec<_>>();
         for marked in unchecked.iter().filter(|_| context.works()) {
@@ -44,8 +45,8 @@ async fn of_shard(context: &JanitorContext, shard: ShardId) -> Result<(), Client
         let marks = page.files.iter().map(|marked| mark(context, marked)).collect::<Vec<_>>();
         let marks: Vec<Mark> = stream::iter(marks).buffered(FILES_IN_FLIGHT).try_collect().await?;
         let worth = worth_restriping(&marks);
-        // Unmark the other versions first, because the next round would mistake one of them for the last
-        // version of its file.
+        // First unmark the versions that are not worth restriping, because the next round would mistake one
+        // of them for the last marked version of its file.
         let needless = marks.iter().filter(|mark| !worth.contains(&mark.file)).map(|mark| mark.file.0);
         context.upkeep.unmark(shard, needless.collect()).await?;
         for marked in &page.files {
@@ -71,7 +72,7 @@ async fn mark(context: &JanitorContext, marked: &pb::MarkedFile) -> Result<Mark,
     Ok(Mark { file, identity, is_dead, is_lent: marked.is_lent })
 }
 
-/// Restripes a version. The mark stays only if another try may succeed.
+/// Restripes a marked version. The version stays marked for restriping only if another attempt may succeed.
 async fn settle(context: &JanitorContext, marked: &pb::MarkedFile) -> Result<(), ClientError> {
     let file = InodeId(marked.file);
     let error = match restripe(context, marked).await {

@@ -1,4 +1,5 @@
-//! Rewrites one version, unless that would take redundancy from one of its needs (JA-14).
+//! Rewrites one file version, unless that would give it less redundancy than something else that needs it,
+//! such as a hard link or a locked snapshot, requires (JA-14).
 
 use eggs_client::upkeep::{Need, RestripeProposal, strongest};
 use eggs_client::{ClientError, Directory, Entry, Span};
@@ -14,7 +15,8 @@ pub(crate) enum RestripeOutcome {
     Spared(Need),
 }
 
-/// Gives a file plain spans according to the directory's policies, or stronger ones if a need requires them.
+/// Rewrites a file with plain spans according to the directory's policies, or according to stronger policies
+/// if something else that needs the file requires them.
 pub(super) async fn store_again(
     context: &JanitorContext,
     claims: &RecentClaims,
@@ -29,8 +31,8 @@ pub(super) async fn store_again(
     rewrite(context, claims, &directory, file, None).await
 }
 
-/// Works like [`store_again`], for a file that must not stay as it is. A locked snapshot specifies no
-/// policies, so its file keeps its current parity.
+/// Rewrites a file like [`store_again`], for a file that must be rewritten in any case. A locked snapshot
+/// specifies no policies, so a file in one keeps its current parity.
 pub(crate) async fn make_plain(
     context: &JanitorContext,
     claims: &RecentClaims,
@@ -80,7 +82,7 @@ pub(super) async fn rewrite(
     let spans_max = if context.has_loans() { SWAP_SPANS_MAX } else { SWAP_SPANS_BEFORE_LOANS };
     let mut rewrite = context.upkeep.rewrite(file, directory, spans_max).await?;
     while let Some(bytes) = rewrite.read().await? {
-        // Waits for each piece, so that repairs get their turn.
+        // Wait for the rate limit before each chunk, so that repairs get their turn.
         context.repair.take(bytes.len() as u64).await;
         rewrite.write(&bytes).await?;
     }
@@ -96,8 +98,9 @@ pub(super) async fn rewrite(
     Ok(RestripeOutcome::Written(written))
 }
 
-/// Makes the spans of a file that already has its directory's layout fitted or exact, as the directory
-/// requires. The spans stay exact if another directory requires that.
+/// For a file that already has its directory's layout, sets whether the cluster may adapt the spans' layout
+/// (fitted) or not (exact), as the directory requires. The spans stay exact if another directory requires
+/// that.
 pub(super) async fn follow_fit(
     context: &JanitorContext,
     claims: &RecentClaims,

@@ -13,7 +13,7 @@ use crate::aging::{AgingScan, AgingScanResult, is_gone};
 use crate::context::PAGE;
 
 impl TieringRound<'_> {
-    /// Does what is due for the files of a directory.
+    /// Performs the tiering steps that are due for the files of a directory.
     pub(super) async fn directory(
         &self,
         directory: InodeId,
@@ -58,8 +58,8 @@ impl TieringRound<'_> {
         Ok(look.end(agenda, unfinished, self.context.settings.tier_interval))
     }
 
-    /// Whether this janitor asks for the spans of a listed file now. All janitors follow hard links, to find
-    /// the anchors.
+    /// Whether this janitor fetches the spans of a listed file now. All janitors follow hard links, to find
+    /// the hidden directories (anchors) with their files' versions.
     fn examines(&self, entry: &Entry, glance: Option<&Glance>, tiers: &pb::Tiers) -> bool {
         if entry.target.is_link() {
             return true;

@@ -6,8 +6,8 @@ use crate::limits::{BLOCK_BYTES_MAX, PARITY_BLOCKS_MAX};
 use crate::pb::{self, BlockPolicy, BlockRule, Policies, SpanPolicy};
 use crate::{credit, flags, totals};
 
-/// Gives every unset policy its default. `layouts` is from the map, which has none below level 5. Policies
-/// that were completed before get the current defaults.
+/// Gives every unset policy its default. `layouts` is from the cluster map, which has none below feature
+/// level 5. Policies that were completed before get the current defaults.
 #[must_use]
 pub fn complete(mut policies: Policies, layouts: Option<&pb::Layouts>) -> Policies {
     let Some(layouts) = layouts else { return inherit(policies, &defaults()) };
@@ -25,14 +25,15 @@ pub fn complete(mut policies: Policies, layouts: Option<&pb::Layouts>) -> Polici
     complete
 }
 
-/// Returns what the cluster may choose for spans under complete policies, or `None` if their layout is exact.
+/// Returns how freely the cluster may choose the layout of spans under these policies, or `None` if the
+/// layout is fixed. The policies must have their defaults filled in.
 pub fn fitting(policies: &Policies) -> Option<pb::Fitting> {
     let unset = mark(policies).filter(|unset| unset.span.is_some() && unset.span == policies.span)?;
     let fit = if unset.block == policies.block { pb::Fit::AnyClass } else { pb::Fit::InClass };
     Some(pb::Fitting::new(fit, unset.parity_min.min(PARITY_BLOCKS_MAX)))
 }
 
-/// Makes fitted spans keep their usual parity even while drives are offline.
+/// Makes spans with an automatically chosen layout keep their usual parity even while drives are offline.
 pub fn hold_parity(policies: &mut Policies) {
     let usual = credit::least_parity(policies).unwrap_or(0);
     if let Some(unset) = policies.retention.as_mut().and_then(|retention| retention.defaults.as_mut()) {
@@ -40,8 +41,8 @@ pub fn hold_parity(policies: &mut Policies) {
     }
 }
 
-/// Returns the span size and usual layout of large files under complete policies, or `None` if the policies
-/// are invalid.
+/// Returns the span size and usual layout of large files under these policies, or `None` if the policies are
+/// invalid. The policies must have their defaults filled in.
 pub fn longest_span(policies: &Policies) -> Option<(u32, pb::SpanLayout)> {
     super::validate(policies).ok()?;
     let &pb::SpanRule { max_size, data, parity } = policies.span.as_ref()?.rules.last()?;
@@ -49,7 +50,7 @@ pub fn longest_span(policies: &Policies) -> Option<(u32, pb::SpanLayout)> {
     Some((max_size, pb::SpanLayout { storage_class, data, parity }))
 }
 
-/// The complete policies of `/`, as far as they decide how much can be stored.
+/// Returns the policies of `/` with their defaults filled in, as far as they decide how much can be stored.
 pub fn of_root(map: &pb::ClusterMapReply) -> Policies {
     let own = map.spans.as_ref().and_then(|spans| spans.counts.as_ref()?.root_policies.clone());
     complete(*own.unwrap_or_default(), map.layouts.as_ref())
@@ -101,8 +102,8 @@ impl pb::Layouts {
         span
     }
 
-    /// Returns the default `block` policy to use with the given `span` policy. An exact layout gets a class
-    /// that has enough disks for it.
+    /// Returns the default `block` policy to use with the given `span` policy. An explicitly set layout gets
+    /// a storage class that has enough disks for it.
     fn block(&self, span: Option<&SpanPolicy>) -> BlockPolicy {
         let Some(pb::UsualLayouts { small: Some(small), large: Some(large), .. }) = self.any_class else {
             return defaults().block.unwrap_or_default();

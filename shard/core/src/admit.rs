@@ -39,7 +39,8 @@ pub fn admit(
     if header.cluster_id != cluster.0[..] {
         return Err(ShardError::WrongCluster.with(format_args!("this is cluster {cluster}")));
     }
-    // Anything the store proposes after a log read must be later than the reader's cut (BK-1).
+    // Anything that this host proposes after a backup has read the log must be later than the backup's
+    // instant (its cut) (BK-1).
     let cut = if let Some(Op::ReadLog(op)) = &request.op { op.cut } else { 0 };
     if !observe(Time(header.time.max(cut))) {
         return Err(ShardError::ClockAhead.bare());

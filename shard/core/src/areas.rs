@@ -1,4 +1,4 @@
-//! The area lists stored in inode rows (AR-1, ADR 0055).
+//! The lists of access areas that are stored in inode rows (AR-1, ADR 0055).
 //!
 //! A new inode inherits the list of its directory, and can get further names only in directories with the
 //! same list. An inode therefore never leaves an area.
@@ -9,7 +9,7 @@ use eggs_proto::{InodeId, ShardError, pb};
 use crate::context::OpError;
 use crate::schema;
 
-/// Returns the area list of an inode, or `None` if this shard has no row for it.
+/// Returns the access areas of an inode, or `None` if this shard has no row for it.
 pub(crate) fn of(view: &dyn Table, inode: InodeId) -> Result<Option<Vec<u64>>, TableError> {
     Ok(if inode.is_directory() {
         schema::get(view, &schema::directory_key(inode))?.map(|row: pb::DirectoryRow| row.areas)
@@ -18,8 +18,8 @@ pub(crate) fn of(view: &dyn Table, inode: InodeId) -> Result<Option<Vec<u64>>, T
     })
 }
 
-/// Fails if the two area lists differ. Transaction steps use this to compare their directory's list with the
-/// one that the coordinator read.
+/// Fails if the two lists of access areas differ. Transaction steps use this to compare their directory's
+/// list with the one that the coordinator read.
 pub(crate) fn check_same(from: &[u64], to: &[u64]) -> Result<(), OpError> {
     if from == to { Ok(()) } else { Err(ShardError::OtherArea.into()) }
 }

@@ -1,7 +1,8 @@
 //! The reverse index, which records how many of a file's blocks each block service holds (the B table, SH-8).
 //!
-//! Blocks that appear only in a pending (eden) file's row are not indexed. These are the blocks of a span in
-//! progress, and replaced blocks. Deferred objects are indexed, because no search reads their rows.
+//! Blocks that appear only in the row of an unfinished (eden) file are not indexed. These are the blocks of a
+//! span in progress, and replaced blocks. Bucket objects whose erasure is deferred are indexed, because no
+//! search reads their rows.
 
 use std::collections::BTreeMap;
 

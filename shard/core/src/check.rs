@@ -75,7 +75,7 @@ struct Checker<'a> {
     domains: pb::DiskDomains,
     /// Time of the last applied command, or `None` if nothing was applied through a group.
     clock: Option<Time>,
-    /// Number of pieces and loans examined in this page.
+    /// Number of shared ranges (pieces) and references to source files (loans) examined in this page.
     shared: usize,
     reply: pb::CheckReply,
 }
@@ -99,7 +99,7 @@ struct FileSums {
 impl<'a> Checker<'a> {
     fn new(shard: ShardId, view: &'a dyn Table) -> Result<Self, TableError> {
         let clock = Some(group::clock(view)?).filter(|clock| !clock.is_unset());
-        // A damaged M row is reported when the scan reaches it.
+        // A damaged shard metadata row (M) is reported when the scan reaches it.
         let meta = read_meta(view).unwrap_or(pb::ShardMetaRow {
             next_directory: u64::MAX,
             next_file: u64::MAX,
@@ -211,7 +211,8 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// Checks SH-9 for an inode that has a row on this shard.
+    /// Checks that an inode with a row on this shard belongs to the shard, and that its id has been allocated
+    /// (SH-9).
     fn inode(&mut self, id: InodeId) {
         if id.shard() != self.shard {
             return self.find(9, format_args!("inode {id} belongs to shard {}", id.shard()));
@@ -222,7 +223,7 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// Checks SH-9 for an instant.
+    /// Checks that a timestamp is not later than the shard's clock (SH-9).
     fn instant(&mut self, what: impl std::fmt::Display, time: u64) {
         if self.clock.is_some_and(|clock| time > clock.0) {
             self.find(9, format_args!("{what} has timestamp {time}, later than the shard's clock"));
@@ -273,7 +274,8 @@ impl<'a> Checker<'a> {
         Ok(())
     }
 
-    /// Checks SH-10. The coordinator checks separately that it also knows the transaction.
+    /// Checks that the shard remembers the transaction step that took a lock (SH-10). The coordinator checks
+    /// separately that it also knows the transaction.
     fn lock(
         &mut self,
         lock: pb::HeldLock,
@@ -309,7 +311,8 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// Checks SH-3 for an edge's target. `living` edges must not point to a file that is still being written.
+    /// Checks the target inode of a directory entry (SH-3). Current (`living`) entries must not point to a
+    /// file that is still being written.
     fn target(&mut self, what: &dyn std::fmt::Display, target: InodeId) -> Result<(), TableError> {
         if target.is_null() || target.kind().is_none() {
             self.find(3, format_args!("{what} points to {target}, which is not an inode"));
@@ -345,7 +348,7 @@ impl<'a> Checker<'a> {
             }
             Some(_) => {}
         }
-        // Skip edges locked by a transaction: the target may have moved elsewhere since, and then been
+        // Skip entries locked by a transaction: the target may have moved elsewhere since, and then been
         // deleted and purged.
         if row.transaction == 0 {
             self.target(&what, InodeId(row.target))?;
@@ -383,7 +386,7 @@ impl<'a> Checker<'a> {
         if !self.exists(&schema::directory_key(directory))? {
             self.find(2, format_args!("{what}: the directory does not exist"));
         }
-        // The target of an unowned or locked edge may have been purged since.
+        // The target of an entry that does not own it, or that is locked, may have been purged since.
         if row.owned && row.transaction == 0 {
             self.target(&what, InodeId(row.target))?;
         }
@@ -399,7 +402,7 @@ impl<'a> Checker<'a> {
         if row.created_at > died_at.0 || row.created_at == died_at.0 && !may_be_empty {
             self.find(5, format_args!("{what}, was created at {}", row.created_at));
         }
-        // The next entry with this name must not have been created before this one died.
+        // The next entry with this name must not have been created before this one was deleted.
         let from = after(&schema::dead_key(directory, name, died_at));
         let next = self.view.page(&from, &schema::dead_name_end(directory, name), 1)?.into_iter().next();
         let next = match next {
@@ -452,7 +455,7 @@ impl<'a> Checker<'a> {
         }
         self.eden_loans(id, &row)?;
         if row.expired {
-            // Some of its blocks may be erased already.
+            // Some of the expired file's blocks may be erased already.
             return self.contents(id, None);
         }
         if let Some(pending) = &row.pending {
@@ -475,7 +478,8 @@ impl<'a> Checker<'a> {
         self.contents(id, Some(&FileSums { size: row.size, crc: row.crc }))
     }
 
-    /// Checks SH-7 (if `sums` is given) and SH-8, starting from the file.
+    /// Checks a file's spans against its size and CRC if `sums` is given (SH-7), and against the per-disk
+    /// block counts (SH-8).
     fn contents(&mut self, file: InodeId, sums: Option<&FileSums>) -> Result<(), TableError> {
         let mut end = 0u64;
         let mut crc = 0;
@@ -521,7 +525,7 @@ impl<'a> Checker<'a> {
         Ok(())
     }
 
-    /// Counts the file's deferred objects per block service.
+    /// Counts the file's bucket objects whose erasure is deferred, per block service.
     fn deferred_counts(&self, file: InodeId) -> Result<BTreeMap<BlockServiceId, u32>, TableError> {
         if !is_deferred(file) {
             return Ok(BTreeMap::new());
@@ -560,7 +564,8 @@ impl<'a> Checker<'a> {
         Ok(())
     }
 
-    /// Checks SH-7 and SH-19 within a span, and SH-9 for its blocks.
+    /// Checks that a span is consistent in itself (SH-7, SH-19), and that its block ids have been allocated
+    /// (SH-9).
     fn shape(&mut self, what: &str, span: &pb::Span, expected: ExpectedBlocks) {
         let Some(blocks) = &span.blocks else {
             let good = if span.storage_class == u32::from(CLASS_EMPTY) {
@@ -624,7 +629,8 @@ impl<'a> Checker<'a> {
         Ok(())
     }
 
-    /// Checks SH-20 and SH-9 for an archive key. Returns the description to use in findings.
+    /// Checks the key of a row of archived attributes (SH-20), and its timestamp (SH-9). Returns the
+    /// description to use in findings.
     fn archived(&mut self, inode: InodeId, until: Time) -> Result<String, TableError> {
         let what = format!("archived attributes of {inode} until {}", until.0);
         self.instant(&what, until.0);
@@ -634,7 +640,8 @@ impl<'a> Checker<'a> {
         Ok(what)
     }
 
-    /// Checks SH-22, starting from the visit row.
+    /// Checks that the row of a scheduled collector visit matches the visit time in its directory's row
+    /// (SH-22).
     fn visit(&mut self, at: Time, directory: InodeId) -> Result<(), TableError> {
         let row = self.try_get_row::<pb::DirectoryRow>(&schema::directory_key(directory))?;
         if row.is_none_or(|row| row.visit != at.0) {
@@ -659,7 +666,7 @@ impl<'a> Checker<'a> {
         Ok(())
     }
 
-    /// Checks SH-8, starting from the block count row.
+    /// Checks that a file has the blocks that a block count row attributes to it (SH-8).
     fn blocks(&mut self, service: BlockServiceId, file: InodeId, value: Bytes) -> Result<(), TableError> {
         let what = format!("count of blocks of {file} on {service}");
         let Some(row) = self.decode::<pb::BlockCountRow>(&what, value) else { return Ok(()) };

@@ -22,12 +22,12 @@ pub struct Cluster {
     /// The failure domains in the form that a shard stores. `domains_hash` is their digest.
     pub(crate) domains: pb::DiskDomains,
     pub(crate) domains_hash: u64,
-    /// See [`spread::disks_hash`].
+    /// A hash of the disks on which new blocks can be placed. See [`spread::disks_hash`].
     pub disks_hash: u64,
     pub(crate) full: FullHosts,
-    /// The level that all stores can apply, now and in the future.
+    /// The feature level that all metadata daemons can apply, now and in the future.
     pub level: u32,
-    /// Writes need credit where a quota applies.
+    /// Whether the cluster has quotas, in which case writes under a quota need quota credit.
     pub has_quotas: bool,
     pub has_object_locks: bool,
     is_read_only: bool,
@@ -35,7 +35,7 @@ pub struct Cluster {
     pub(crate) keep_ns: u64,
     /// The grace period, or 0 for the default.
     grace_ns: u64,
-    /// See [`balance::mean`].
+    /// The mean weight of all shards. See [`balance::mean`].
     pub(crate) mean_weight: u64,
 }
 
@@ -125,8 +125,8 @@ impl Cluster {
         self.writable.iter().filter(move |(class, _)| pool.has(**class)).flat_map(|(_, services)| services)
     }
 
-    /// Returns how long everything is kept after it dies. No cluster has a longer grace period than the
-    /// default.
+    /// Returns how long everything is retained after it is deleted. No cluster has a longer grace period than
+    /// the default.
     pub(crate) fn grace_ns(&self) -> u64 {
         if self.grace_ns == 0 { GRACE.as_nanos() as u64 } else { self.grace_ns }
     }

@@ -53,22 +53,22 @@ pub(crate) fn linked(inode: u64, replaced: u64, created_at: u64) -> Answer {
 pub(crate) struct ApplyContext<'c, 't> {
     pub shard: ShardId,
     pub time: Time,
-    /// See [`pb::ShardCommand`].
+    /// The date against which deadlines expire, if the instant is ahead of it. See [`pb::ShardCommand`].
     pub date: Option<Date>,
     /// The instant of the command's first operation.
     began: Time,
     pub tx: &'c mut Tx<'t>,
-    /// The M row, read once per command and written back once.
+    /// The shard's metadata row (M), read once per command and written back once.
     meta: pb::ShardMetaRow,
     meta_has_changed: bool,
-    /// Set when an entry has died and its directory has not been written back yet.
+    /// Set when an entry has been deleted and its directory has not been written back yet.
     pub has_buried: bool,
     /// The files that this operation has purged.
     pub purged: pb::CollectReply,
-    /// Number of loans that this command has ended implicitly.
+    /// Number of references to shared data (loans) that this command has released implicitly.
     pub loans_ended: usize,
     pub effects: Vec<Effect>,
-    /// The token that lets the sender of this operation pass its own write delegations.
+    /// The token that exempts the sender of this operation from its own write delegations.
     pub token: u64,
     /// Set if the operation comes from the queue of a write delegation's holder.
     pub queued: Option<pb::Queued>,
@@ -76,17 +76,17 @@ pub(crate) struct ApplyContext<'c, 't> {
     pub by: String,
     /// The number of the requesting user, if access is through a grant.
     pub user: u64,
-    /// The limits of that user's grant.
+    /// The limits that the requesting user's grants put on its access.
     pub reach: Option<pb::Reach>,
-    /// Current values of the tallies that this command has read ([`crate::tally`]).
+    /// Current values of the directory totals (tallies) that this command has read ([`crate::tally`]).
     pub tallies: BTreeMap<InodeId, pb::Tally>,
 }
 
 impl<'c, 't> ApplyContext<'c, 't> {
-    /// Begins a command.
+    /// Begins applying a command.
     ///
     /// # Errors
-    /// Fails if the state cannot be read, or has a level that this program does not support.
+    /// Fails if the state cannot be read, or has a feature level that this program does not support.
     pub fn new(shard: ShardId, time: Time, tx: &'c mut Tx<'t>) -> Result<Self, TableError> {
         let meta = read_meta(&*tx)?;
         level::known(meta.level)?;
@@ -120,7 +120,8 @@ impl<'c, 't> ApplyContext<'c, 't> {
         &mut self.meta
     }
 
-    /// Ends a command.
+    /// Finishes a command: writes back the changed totals and shard metadata, and returns the command's
+    /// effects.
     pub fn finish(mut self) -> Result<Vec<Effect>, TableError> {
         self.store_tallies()?;
         if self.meta_has_changed {
@@ -134,8 +135,8 @@ impl<'c, 't> ApplyContext<'c, 't> {
         self.meta.level >= LEVEL_PAST
     }
 
-    /// Returns whether an edge that dies now can be left out of history. This is the case if the current
-    /// command published its file, so no reader has seen it.
+    /// Returns whether a directory entry that is deleted now can be left out of history. This is the case if
+    /// the current command published its file, so no reader has seen it.
     pub fn is_unseen(&self, edge: &pb::EdgeRow) -> bool {
         self.meta.level >= LEVEL_PLACEHOLDERS && edge.created_at >= self.began.0 && edge.came_from.is_none()
     }
@@ -199,7 +200,8 @@ impl<'c, 't> ApplyContext<'c, 't> {
         self.directory_for(id, TransactionId(0))
     }
 
-    /// Like [`ApplyContext::directory`], but allows `transaction` to hold the directory's lock.
+    /// Loads a directory like [`ApplyContext::directory`], but allows `transaction` to hold the directory's
+    /// lock.
     pub fn directory_for(
         &self,
         id: u64,
@@ -219,7 +221,7 @@ impl<'c, 't> ApplyContext<'c, 't> {
         }
     }
 
-    /// Permanently deletes a directory that has neither living nor dead entries.
+    /// Permanently deletes a directory that has neither current nor deleted entries.
     pub fn delete_directory(&mut self, id: InodeId) -> Result<(), TableError> {
         self.forget_attributes(id)?;
         self.forget_collection(id)?;
@@ -246,15 +248,16 @@ impl<'c, 't> ApplyContext<'c, 't> {
         self.put(schema::directory_key(id), &row)
     }
 
-    /// Like [`ApplyContext::touch`], for when `file` has taken over the name of `replaced`. If `replaced` was the
-    /// file's previous version, users see an in-place save, so the directory's times do not change.
+    /// Writes back a directory like [`ApplyContext::touch`], after `file` has taken over the name of
+    /// `replaced`. If `replaced` was the file's previous version, users see an in-place save, so the
+    /// directory's times do not change.
     pub fn touch_for(
         &mut self,
         (id, mut row): (InodeId, pb::DirectoryRow),
         file: &pb::FileRow,
         replaced: Option<&pb::EdgeRow>,
     ) -> Result<(), TableError> {
-        // Only a file that continues another one has an identity of its own.
+        // Only a file that is a new version of another one has a nonzero `identity`.
         if replaced.is_none() || file.identity == 0 {
             return self.touch(id, row);
         }
@@ -264,7 +267,8 @@ impl<'c, 't> ApplyContext<'c, 't> {
         Ok(())
     }
 
-    /// Schedules a collector visit when the first entry in a directory dies. Returns whether the row changed.
+    /// Schedules a collector visit when the first entry in a directory is deleted. Returns whether the row
+    /// changed.
     pub fn call_collector(&mut self, id: InodeId, row: &mut pb::DirectoryRow) -> Result<bool, TableError> {
         let calls = std::mem::take(&mut self.has_buried) && row.visit == 0;
         if calls {
@@ -287,7 +291,8 @@ pub(crate) fn next_inode(meta: &mut pb::ShardMetaRow, kind: InodeType) -> &mut u
     }
 }
 
-/// The initial M row. Counters start at 1, because 0 belongs to the null id or the root.
+/// The initial metadata row (M) of a shard. Counters start at 1, because 0 belongs to the null id or the
+/// root.
 const FIRST_META: pb::ShardMetaRow = pb::ShardMetaRow {
     next_directory: 1,
     next_file: 1,

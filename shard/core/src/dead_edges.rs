@@ -1,5 +1,5 @@
-//! Undeletes and locks dead edges. Only this module, [`crate::edges`], [`crate::removal`] and
-//! [`crate::versions`] modify the X table.
+//! Undeletes and locks deleted directory entries (dead edges). Only this module, [`crate::edges`],
+//! [`crate::removal`] and [`crate::versions`] modify their table (X).
 
 use eggs_machine::TableError;
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, TransactionId, pb};
@@ -9,7 +9,7 @@ use crate::edges::quoted;
 use crate::schema;
 use crate::tally::OwningEntry;
 
-/// Identifies a dead edge by its directory, name and time of death.
+/// Identifies a deleted directory entry by its directory, name and deletion time.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct DeadEdgeRef<'a> {
     pub directory: InodeId,
@@ -28,8 +28,8 @@ impl DeadEdgeRef<'_> {
 }
 
 impl ApplyContext<'_, '_> {
-    /// Loads a dead edge. The edge must point to `target`, and be unlocked or locked by `transaction` (0
-    /// requires it to be unlocked).
+    /// Loads a deleted directory entry. The entry must point to `target`, and be unlocked or locked by
+    /// `transaction` (0 requires it to be unlocked).
     pub fn dead_edge(
         &self,
         death: DeadEdgeRef<'_>,
@@ -48,7 +48,8 @@ impl ApplyContext<'_, '_> {
         Ok(row)
     }
 
-    /// Like [`ApplyContext::dead_edge`], but also requires the edge to own its target (SH-16).
+    /// Loads a deleted directory entry like [`ApplyContext::dead_edge`], but also requires the entry to own
+    /// its target inode (SH-16).
     pub fn owning_edge(
         &self,
         death: DeadEdgeRef<'_>,
@@ -62,11 +63,12 @@ impl ApplyContext<'_, '_> {
         Ok(row)
     }
 
-    /// Removes a dead edge's ownership of its target, which now lives elsewhere. The edge stays in history.
+    /// Removes a deleted entry's ownership of its target inode, which now has a name elsewhere. The entry
+    /// stays in history.
     pub fn disown(&mut self, death: DeadEdgeRef<'_>, row: &pb::DeadEdgeRow) -> Result<(), TableError> {
         self.uncount_entry(OwningEntry::dead(death.directory, death.name, row))?;
         if death.directory.is_anchor() {
-            // The edge is a stub, which is not visible at any instant.
+            // The entry only owned a new hard link temporarily (a stub), and is not visible at any instant.
             self.tx.delete(death.key())?;
             return self.tidy_anchor(death.directory);
         }
@@ -75,7 +77,7 @@ impl ApplyContext<'_, '_> {
         self.put(death.key(), &row)
     }
 
-    /// Locks a dead edge for `transaction`, or unlocks it if `transaction` is 0.
+    /// Locks a deleted directory entry for `transaction`, or unlocks it if `transaction` is 0.
     pub fn lock_dead_edge(
         &mut self,
         death: DeadEdgeRef<'_>,

@@ -1,4 +1,5 @@
-//! Hides the former names of entries that were moved out of a directory before the grant (AR-6, ADR 0077).
+//! Hides from a user with grants the former names of entries that were moved out of a directory before it
+//! became part of the user's access area (AR-6, ADR 0077).
 //!
 //! An affected read runs against a table that omits those rows. Filtering the reply would not be enough,
 //! because a page also names the row at which it stopped.
@@ -24,7 +25,7 @@ use crate::{areas, list, walk};
 /// Maximum number of hidden rows that one read skips, because a read blocks all shards of a host.
 const PASSED_MAX: usize = 1 << 16;
 
-/// Returns whether a read looks at dead entries.
+/// Returns whether a read looks at deleted entries.
 pub(crate) fn reads_dead_entries(op: &Op) -> bool {
     match op {
         Op::Walk(op) => op.at != 0,
@@ -70,15 +71,15 @@ pub(crate) fn read<'a, T: Table + ?Sized + 'a>(
     Ok(reply)
 }
 
-/// Returns whether a dead entry may point outside the areas that its directory has joined since the entry
-/// died.
+/// Returns whether a deleted entry may point outside the access areas that its directory has joined since the
+/// entry was deleted.
 pub(crate) fn is_doubtful(edge: &pb::DeadEdgeRow, died_at: Time, directory: &pb::DirectoryRow) -> bool {
     !edge.owned && died_at.0 <= directory.marked_at
 }
 
 struct FilteredReadState<'r> {
     rights: Rights<'r>,
-    /// The reply contains no entry that was dead at this instant.
+    /// The reply contains no entry that was already deleted at this instant.
     at: Time,
     /// Number of hidden rows that the read has skipped.
     passed: Cell<usize>,
@@ -92,7 +93,7 @@ struct Filtered<'a, T: ?Sized> {
 }
 
 impl<T: Table + ?Sized> Filtered<'_, T> {
-    /// Returns the time of death of the row's entry, if the entry must be hidden from the reader.
+    /// Returns the deletion time of the row's entry, if the entry must be hidden from the reader.
     fn hidden(&self, (key, value): &Row) -> Result<Option<Time>, TableError> {
         let (directory, died_at, edge): (_, _, Option<pb::DeadEdgeRow>) = match Key::parse(key) {
             Some(Key::Dead(directory, _, died_at)) => {
@@ -106,12 +107,13 @@ impl<T: Table + ?Sized> Filtered<'_, T> {
         let Some(edge) = edge.filter(|edge| !edge.owned) else { return Ok(None) };
         let rights = self.reader.rights;
         let row: Option<pb::DirectoryRow> = schema::get(&self.view, &schema::directory_key(directory))?;
-        // `read_access` decides what a foreign directory shows.
+        // For a directory outside the reader's access areas, `read_access` decides what is shown.
         if !row.is_some_and(|row| is_doubtful(&edge, died_at, &row) && rights.covers(&row.areas)) {
             return Ok(None);
         }
         let areas = areas::of(&self.view, InodeId(edge.target))?.unwrap_or(edge.target_areas);
-        // Below this level, no check records which areas the targets on other shards are in.
+        // Hide entries only from feature level 4 on. Below it, nothing records which access areas the target
+        // inodes on other shards are in.
         let is_hidden = !rights.covers(&areas) && read_meta(&self.view)?.level >= LEVEL_0_4_0;
         Ok(is_hidden.then_some(died_at))
     }
@@ -129,7 +131,7 @@ impl<T: Table + ?Sized> Filtered<'_, T> {
 }
 
 impl<T: Table + ?Sized> Table for Filtered<'_, T> {
-    /// Needs no filtering, because reads find dead entries only through `page`.
+    /// Reads a row without filtering, because reads find deleted entries only through `page`.
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, TableError> {
         self.view.get(key)
     }

@@ -22,8 +22,8 @@ impl ApplyContext<'_, '_> {
         Ok((file, of_writer(&*self.tx, file, cookie, self.time)?))
     }
 
-    /// Like [`ApplyContext::eden`], but also requires that the file can be published: it must hold neither block
-    /// copies nor reserved block placements.
+    /// Loads an unfinished file like [`ApplyContext::eden`], but also requires that it can be published: it
+    /// must contain neither block copies nor reserved block placements.
     pub fn writing(&self, file: u64, cookie: u64) -> Result<(InodeId, pb::EdenRow), OpError> {
         let (file, row) = self.eden(file, cookie)?;
         if row.replacement.is_some() {
@@ -76,7 +76,8 @@ impl ApplyContext<'_, '_> {
         Ok(placed)
     }
 
-    /// Makes a span part of the file, updating the S, B, N and U rows and the sums in the E row.
+    /// Makes a span part of an unfinished file. Updates the span (S), block index (B) and span count (N, U)
+    /// rows, and the size and CRC in the file's own row (E).
     pub fn append(&mut self, file: InodeId, row: &mut pb::EdenRow, span: pb::Span) -> Result<(), TableError> {
         row.crc = span::combine(row.crc, span.crc, u64::from(span.size));
         row.size += u64::from(span.size);
@@ -88,14 +89,16 @@ impl ApplyContext<'_, '_> {
         self.put(schema::span_key(file, row.size - 1), &span)
     }
 
-    /// Adds to a file's hole count, if the level guarantees that all replicas count holes.
+    /// Adds to a file's count of bytes in holes, if the feature level guarantees that all replicas count
+    /// holes.
     pub fn count_holes(&self, row: &mut pb::EdenRow, bytes: u64) {
         if self.meta().level >= LEVEL_0_4_0 {
             row.hole_bytes = row.hole_bytes.saturating_add(bytes);
         }
     }
 
-    /// Validates a certification without storing anything, and returns the span to append (SH-14).
+    /// Validates a writer's certification that a span's blocks are written, without storing anything. Returns
+    /// the span to append (SH-14).
     pub fn certified(
         &self,
         file: InodeId,
@@ -106,8 +109,8 @@ impl ApplyContext<'_, '_> {
         let Some(certify) = certify else { return Ok(None) };
         let bad = || ShardError::BadSpan.with(format_args!("certified span at {}", certify.offset));
         let Some(pending) = row.pending.take() else {
-            // A span without blocks was appended on arrival, so its certification is a no-op. From level 3
-            // on, a span with blocks may have been certified early.
+            // A span without blocks was appended on arrival, so its certification is a no-op. From feature
+            // level 3 on, a span with blocks may have been certified early.
             let may_repeat = self.meta().level >= LEVEL_PLACEHOLDERS;
             let last: Option<pb::Span> = match row.size.checked_sub(1) {
                 None => None,
@@ -202,7 +205,7 @@ pub(crate) fn placed_blocks(
         .collect()
 }
 
-/// Truncates a note to the maximum stored length.
+/// Truncates an unfinished file's descriptive note to the maximum stored length.
 pub(crate) fn truncate_note(mut note: String) -> String {
     note.truncate(note.floor_char_boundary(NOTE_BYTES_MAX));
     note

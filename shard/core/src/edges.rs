@@ -1,8 +1,8 @@
-//! Living and dead edges. Only this module, [`crate::dead_edges`], [`crate::removal`] and [`crate::versions`]
-//! modify the L and X tables.
+//! Current and deleted directory entries (living and dead edges). Only this module, [`crate::dead_edges`],
+//! [`crate::removal`] and [`crate::versions`] modify their tables, L and X.
 //!
-//! A placeholder is a living edge that never appears in history (SH-23). It is not visible at any past
-//! instant, and it leaves no dead edge.
+//! A placeholder is a current entry that never appears in history (SH-23). It is not visible at any past
+//! instant, and it leaves no deleted entry.
 
 use bytes::Bytes;
 use eggs_machine::{Table, TableError};
@@ -14,7 +14,7 @@ use crate::ops::purge_file;
 use crate::schema::{self, Key};
 use crate::tally::OwningEntry;
 
-/// How a living edge dies.
+/// Describes how a directory entry is deleted, replaced or moved away.
 struct EdgeEnd {
     owned: bool,
     went_to: Option<pb::OtherName>,
@@ -23,14 +23,14 @@ struct EdgeEnd {
 }
 
 impl ApplyContext<'_, '_> {
-    /// Validates `name` and returns the living edge with that name.
+    /// Validates `name` and returns the current directory entry with that name.
     pub fn edge(&self, directory: InodeId, name: &[u8]) -> Result<Option<pb::EdgeRow>, OpError> {
         check_name(name)?;
         Ok(schema::get(&*self.tx, &schema::living_key(directory, name))?)
     }
 
-    /// Loads a living edge. The edge must exist, and be unlocked or locked by `transaction` (0 requires it to
-    /// be unlocked).
+    /// Loads a current directory entry. The entry must exist, and be unlocked or locked by `transaction` (0
+    /// requires it to be unlocked).
     pub fn free_edge(
         &self,
         directory: InodeId,
@@ -42,7 +42,8 @@ impl ApplyContext<'_, '_> {
         Ok(edge)
     }
 
-    /// Returns the edge that `target` would replace under this name. Fails if that edge cannot be replaced.
+    /// Returns the directory entry that `target` would replace under this name. Fails if that entry cannot be
+    /// replaced.
     pub fn replaceable(
         &self,
         directory: InodeId,
@@ -54,13 +55,14 @@ impl ApplyContext<'_, '_> {
         let replace = pb::Replace::try_from(replace)
             .map_err(|_| ShardError::Malformed.with(format_args!("replace {replace}")))?;
         let Some(old) = self.edge(directory, name)? else { return Ok(None) };
-        // A locked edge may already have been moved away.
+        // A locked entry may already have been moved away.
         not_locked(&old, name, transaction)?;
         let refusal = match (replace, target.is_directory(), InodeId(old.target).is_directory()) {
             (pb::Replace::Refuse, ..) | (_, true, true) => Some(ShardError::Exists),
             (_, false, true) => Some(ShardError::IsDirectory),
             (_, true, false) => Some(ShardError::NotDirectory),
-            // Only a regular file has versions.
+            // In the hidden directory of a hard-linked file (anchor), only a regular file can be replaced,
+            // because only a regular file has versions.
             _ if directory.is_anchor() && !(target.is_file() && InodeId(old.target).is_file()) => {
                 Some(ShardError::Exists)
             }
@@ -72,8 +74,8 @@ impl ApplyContext<'_, '_> {
         Ok(Some(old))
     }
 
-    /// Links `target` at the current instant. `old` is the edge that had the name, which dies at the same
-    /// instant. `came_from` is the target's previous name.
+    /// Creates a directory entry for `target` at the current instant. `old` is the entry that had the name,
+    /// which is deleted at the same instant. `came_from` is the target's previous name.
     pub fn link(
         &mut self,
         directory: InodeId,
@@ -86,7 +88,8 @@ impl ApplyContext<'_, '_> {
         self.link_as(directory, name, new, old)
     }
 
-    /// Like [`ApplyContext::link`], but takes the row of the new edge and stamps it with the current instant.
+    /// Creates a directory entry like [`ApplyContext::link`], but takes the row of the new entry and stamps
+    /// it with the current instant.
     pub fn link_as(
         &mut self,
         directory: InodeId,
@@ -105,7 +108,7 @@ impl ApplyContext<'_, '_> {
         Ok(pb::write_result::Result::Link(pb::LinkReply { inode, replaced, created_at }))
     }
 
-    /// Writes a new living edge. For a new file, `row` already carries the file's `size`.
+    /// Writes a new directory entry. For a new file, `row` already carries the file's `size`.
     fn put_living_edge(
         &mut self,
         directory: InodeId,
@@ -141,16 +144,16 @@ impl ApplyContext<'_, '_> {
         }
     }
 
-    /// Builds the reference to the other name of a moved entry. Returns `None` below the level that records
-    /// it.
+    /// Builds the reference to the other name of a moved entry. Returns `None` below the feature level that
+    /// records it.
     pub fn other_name(&self, directory: InodeId, name: &[u8]) -> Option<pb::OtherName> {
         let other =
             || pb::OtherName { directory: directory.0, name: Bytes::copy_from_slice(name), died_at: 0 };
         self.has_past().then(other)
     }
 
-    /// Points the name at `target` from instant `at` on, at which `old` dies. The inode of `old` lives on
-    /// under the `other` name, where the target was before.
+    /// Points the name at `target` from instant `at` on, and deletes the entry `old` at that instant. The
+    /// inode of `old` continues under the `other` name, where the target was before.
     pub fn exchange(
         &mut self,
         directory: InodeId,
@@ -162,7 +165,8 @@ impl ApplyContext<'_, '_> {
     ) -> Result<(), TableError> {
         let end = EdgeEnd { owned: false, went_to: other.clone(), next: target };
         self.add_dead_edge(DeadEdgeRef { directory, name, died_at: at }, old, end)?;
-        // The new edge is backdated, and the target may have changed since then.
+        // Record in the name index that a change may have been missed: the new entry is backdated, and its
+        // target may have changed since then.
         if old.transaction != 0 {
             self.index_unlock(directory)?;
         }
@@ -177,8 +181,9 @@ impl ApplyContext<'_, '_> {
         self.put_living_edge(directory, name, row)
     }
 
-    /// Locks a living edge for `transaction`, or unlocks it if `transaction` is 0. A locked entry is not
-    /// counted, because a move is acknowledged while its old name is still locked.
+    /// Locks a current directory entry for `transaction`, or unlocks it if `transaction` is 0. A locked entry
+    /// is not counted in the directory's totals, because a move is acknowledged while its old name is still
+    /// locked.
     pub fn lock_edge(
         &mut self,
         directory: InodeId,
@@ -196,7 +201,7 @@ impl ApplyContext<'_, '_> {
         self.put(schema::living_key(directory, name), &pb::EdgeRow { transaction, size, ..row })
     }
 
-    /// Records the death of `old`. The caller removes or overwrites the living edge.
+    /// Records `old` as a deleted entry. The caller removes or overwrites the current entry.
     fn add_dead_edge(
         &mut self,
         DeadEdgeRef { directory, name, died_at }: DeadEdgeRef<'_>,
@@ -212,15 +217,15 @@ impl ApplyContext<'_, '_> {
             self.uncount_entry(OwningEntry::living(directory, name, old)).map(|()| None)?
         };
         if old.placeholder {
-            // No dead edge will own the placeholder's file, so purge it now unless it lives on under another
-            // name.
+            // No deleted entry will own the placeholder's file, so purge the file now unless it continues
+            // under another name.
             return if owned { purge_file::purge(self, InodeId(old.target)) } else { Ok(()) };
         }
         if owned {
             self.mark_link(InodeId(old.target), false, died_at)?;
         }
-        // Record the areas that the target stays in, so that marking another area does not hide the entry
-        // from the users of these areas (AR-6).
+        // Record the access areas that the target inode stays in, so that marking another area does not hide
+        // the entry from the users of these areas (AR-6).
         let target_areas = if !owned && InodeId(old.target).shard() != self.shard && self.checks_areas() {
             crate::areas::of(&*self.tx, directory)?.unwrap_or_default()
         } else {
@@ -249,7 +254,8 @@ impl ApplyContext<'_, '_> {
         self.put(schema::dead_key(directory, name, died_at), &row)
     }
 
-    /// Adds a delete marker, which is created and dies at the current instant (SH-29). The name must be free.
+    /// Adds a delete marker, an entry that is both created and deleted at the current instant (SH-29). The
+    /// name must be free.
     pub fn add_marker(&mut self, directory: InodeId, name: &[u8], file: InodeId) -> Result<(), TableError> {
         let version = Some(pb::VersionState { is_marker: true, ..Default::default() });
         let row = pb::EdgeRow { target: file.0, created_at: self.time.0, version, ..Default::default() };
@@ -258,8 +264,8 @@ impl ApplyContext<'_, '_> {
         self.add_dead_edge(DeadEdgeRef { directory, name, died_at: self.time }, &row, end)
     }
 
-    /// Moves a living edge to the dead map. `died_at` is either now, or an earlier instant since which no
-    /// reader could have seen the edge as living.
+    /// Turns a current directory entry into a deleted one. `died_at` is either now, or an earlier instant
+    /// since which no reader could have seen the entry as current.
     pub fn unlink(
         &mut self,
         directory: InodeId,
@@ -294,32 +300,32 @@ pub(crate) fn quoted(name: &[u8]) -> String {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Lookup {
     Nothing,
-    /// No edge was found, but old versions of the name have been collected.
+    /// No entry was found, but old versions of the name have been collected.
     Thinned,
     Edge(VisibleEdge),
 }
 
-/// An edge that was visible at an instant.
+/// A directory entry that was visible at an instant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct VisibleEdge {
     pub target: InodeId,
     pub created_at: u64,
-    /// When the edge died. Unset if it is still living, as far as this shard knows.
+    /// When the entry was deleted. Unset if it is still current, as far as this shard knows.
     pub died_at: Time,
-    /// If nonzero, a move transaction that may have removed the edge by that instant.
+    /// If nonzero, a move transaction that may have removed the entry by the instant of the lookup.
     pub locked_by: u64,
-    /// Set if the edge is a placeholder and the instant is in the past. The edge then counts only if the
-    /// transaction that locks it has exchanged it.
+    /// Set if the entry is a placeholder and the lookup is for a past instant. The entry is then visible only
+    /// if the transaction that locks it has exchanged it.
     pub is_hidden: bool,
     /// Set only for lookups of the present, because changes to the version state are not recorded in history.
     pub version: Option<pb::VersionState>,
     pub key_state: Option<pb::KeyState>,
 }
 
-/// Returns the living or dead edge of a name that was visible at instant `at` (0 means now).
+/// Returns the current or deleted directory entry of a name that was visible at instant `at` (0 means now).
 ///
-/// The living edge is visible from `created_at` on. For earlier instants, only the first edge that died after
-/// `at` can match, because the intervals of a name do not overlap (SH-5).
+/// The current entry is visible from `created_at` on. For earlier instants, only the first entry that was
+/// deleted after `at` can match, because the intervals of a name do not overlap (SH-5).
 pub(crate) fn resolve(
     table: &dyn Table,
     directory: InodeId,

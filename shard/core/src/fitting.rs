@@ -1,5 +1,5 @@
-//! Uses the hardware model to decide how a fitted span is stored, and converts the result into a placement
-//! request (SH-32).
+//! Uses the hardware model to decide how a span with an automatically chosen (fitted) layout is stored, and
+//! converts the result into a placement request (SH-32).
 
 use eggs_proto::limits::{CLASS_CLOUD, PARITY_BLOCKS_MAX};
 use eggs_proto::policy::DEFAULT_SPAN_BYTES;
@@ -10,8 +10,8 @@ use eggs_rules::hardware::{DiskPool, FaultTolerance, FitRequest, Fitted, LayoutS
 use crate::cluster::Cluster;
 use crate::placement::{self, PlacementRequest};
 
-/// Builds the fit request for a span. The CRC replaces a random number, so that a resent span gets the same
-/// result.
+/// Builds the request to choose a span's layout automatically. The CRC replaces a random number, so that a
+/// resent span gets the same result.
 pub(crate) fn request(
     size: u32,
     crc: u32,
@@ -64,7 +64,8 @@ impl<'a> PlacementRequest<'a> {
         let pool = DiskPool::of(blocks.fit(), storage_class);
         let survives_domain =
             blocks.parity > 0 && cluster.hardware.protection(pool, blocks.parity).survives_domain;
-        // A move to chosen disks has its own limit. It may be one of several steps.
+        // A move to explicitly chosen disks keeps its own limit of blocks per failure domain, because it may
+        // be only one of several steps.
         let per_domain = match self.only {
             [] => FaultTolerance { parity: blocks.parity, survives_domain }.per_domain(),
             _ => self.per_domain,

@@ -1,4 +1,5 @@
-//! Garbage: the blocks and loans of expired pending (eden) files, which are no longer needed.
+//! Garbage: the blocks and references to shared data (loans) of expired unfinished (eden) files, which are no
+//! longer needed.
 //!
 //! Anything that an expired eden file lists never becomes part of a file again, and block ids are never
 //! reused. Permission to erase a block therefore stays valid indefinitely (SH-17). A block is listed until
@@ -6,8 +7,8 @@
 //! deleted with its last block, and the file with its last span.
 //!
 //! A file whose first spans have no blocks is listed with a dummy block of id 0 on service 0, which no
-//! cluster has. Forgetting that block releases those spans and the file's pieces. While the file has loans,
-//! they are listed instead of the dummy block.
+//! cluster has. Forgetting that block releases those spans and the file's shared ranges (pieces). While the
+//! file has loans, they are listed instead of the dummy block.
 //!
 //! Blocks may have to wait for backups ([`crate::horizon`]). Loans never do.
 
@@ -28,16 +29,17 @@ use crate::{block_index, eden, loans};
 /// Maximum number of spans that one page of garbage covers, and that one forget command examines. Both use
 /// the same limit so that the command finds all blocks of a page.
 pub(crate) const SPANS_MAX: usize = 4096;
-/// Maximum number of rows that one page examines if the janitor sends a horizon. All of those rows may still
-/// be waiting.
+/// Maximum number of rows that one page of garbage examines if the janitor sends a cutoff time (horizon). The
+/// limit is needed because all of those rows may still be waiting for backups.
 const ROWS_MAX: usize = 4096;
 
 /// The garbage of one file that the janitor has dealt with.
 #[derive(Debug, Default)]
 pub(crate) struct ClearedGarbage {
-    /// Pairs of block service and block. [`NO_SERVICE`] marks a deferred block.
+    /// The erased blocks, as pairs of block service and block. [`NO_SERVICE`] marks a block whose erasure is
+    /// deferred.
     pub erased: BTreeSet<(u64, u64)>,
-    /// Pairs of lender and borrower.
+    /// The released references to shared data, as pairs of the source file and the file that shared its data.
     pub returned: BTreeSet<(u64, u64)>,
 }
 
@@ -56,8 +58,8 @@ pub(crate) fn list(
     let limit = page_limit(op.limit);
     let mut reply = pb::ListGarbageReply::default();
     let mut spans = SPANS_MAX;
-    // Janitors that send no horizon resume after the last listed file, so their pages cannot end at an
-    // arbitrary row.
+    // Janitors that send no cutoff time (horizon) resume after the last listed file, so their pages cannot
+    // end at an arbitrary row.
     let mut rows = if op.horizon.is_some() { ROWS_MAX } else { usize::MAX };
     let mut looked_at = 0;
     let meta = read_meta(view)?;
@@ -95,7 +97,8 @@ pub(crate) fn list(
             }
             blocks.truncate(limit);
             reply.blocks.append(&mut blocks);
-            // Loans do not wait for the file's blocks, whose disks may be offline.
+            // References to shared data (loans) are listed without waiting for the erasure of the file's
+            // blocks, whose disks may be offline.
             loans.truncate(limit);
             reply.loans.append(&mut loans);
         }
@@ -153,8 +156,9 @@ fn of_file(
 }
 
 impl ApplyContext<'_, '_> {
-    /// Removes blocks and loans from the lists of an expired file. Files that are published or still have a
-    /// writer are left unchanged. Returns the blocks that were not erased and must be deferred.
+    /// Removes erased blocks and released shared references (loans) from the garbage lists of an expired
+    /// file. Files that are published or still have a writer are left unchanged. Returns the blocks that were
+    /// not erased and must be deferred.
     pub fn forget(
         &mut self,
         file: InodeId,

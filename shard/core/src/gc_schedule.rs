@@ -1,8 +1,8 @@
 //! The G table, which records which directories the collector must visit and when.
 //!
-//! A directory with dead entries has one row in this table, keyed by the instant in `DirectoryRow.visit`. The
-//! first death writes the row, and later deaths write nothing. Due directories can therefore be found without
-//! reading any entries.
+//! A directory with deleted entries has one row in this table, keyed by the instant in `DirectoryRow.visit`.
+//! The first deletion writes the row, and later deletions write nothing. Due directories can therefore be
+//! found without reading any entries.
 
 use eggs_machine::table::{after, scan};
 use eggs_machine::{ByRef, Table, TableError};

@@ -22,15 +22,16 @@ use crate::leases::{Effect, living};
 use crate::publish::expect;
 use crate::{list, read, schema, trees};
 
-/// Number of entries returned when a hold is granted. The reply is stored with its session.
+/// Number of directory entries returned when a write delegation (hold) is granted. The reply is stored with
+/// its session.
 const FIRST_ENTRIES: u32 = 256;
-/// Maximum number of unanswered recalls per holder. Further recalls are made when the blocked requests are
-/// retried.
+/// Maximum number of unanswered recalls of write delegations per holder. Further recalls are made when the
+/// blocked requests are retried.
 const RECALLED_MAX: usize = 256;
 /// Maximum number of reserved inode ranges per lease. A new range replaces the oldest.
 const RANGES_MAX: usize = 16;
 
-/// Refuses a request that presents `token` if another client holds the directory.
+/// Refuses a request that presents `token` if another client has a write delegation (hold) on the directory.
 pub(crate) fn check(
     view: &dyn Table,
     (directory, row): (InodeId, &pb::DirectoryRow),
@@ -43,8 +44,8 @@ pub(crate) fn check(
     Err(pb::Error { held: directory.0, ..error }.into())
 }
 
-/// Like `check`, but for a file's attributes, which are set by inode. They are covered by the hold on the
-/// file's directory.
+/// Refuses a change to a file's attributes if another client has a write delegation on the file's directory.
+/// Like `check`, but attributes are set by inode.
 pub(crate) fn check_file(context: &ApplyContext<'_, '_>, file: &pb::FileRow) -> Result<(), OpError> {
     let directory = InodeId(file.counted_in);
     if !directory.is_directory() || directory.shard() != context.shard {
@@ -58,7 +59,7 @@ fn holder(view: &dyn Table, row: &pb::DirectoryRow) -> Result<Option<pb::LeaseRo
     if row.held_by == 0 { Ok(None) } else { schema::get(view, &schema::lease_key(row.held_by)) }
 }
 
-/// Returns the held directories that blocked a request.
+/// Returns the directories whose write delegations blocked a request.
 pub fn wanted(reply: &Reply) -> Vec<InodeId> {
     let of_result = |result: &pb::WriteResult| match &result.result {
         Some(Written::Error(error)) if error.held != 0 => Some(InodeId(error.held)),
@@ -74,8 +75,8 @@ pub fn wanted(reply: &Reply) -> Vec<InodeId> {
     wanted
 }
 
-/// Builds the command that asks the holder of a directory to release it. Returns `None` if the holder was
-/// already asked, or if there is no holder.
+/// Builds the command that asks the holder of a directory's write delegation to release it. Returns `None` if
+/// the holder was already asked, or if there is no holder.
 pub fn recall_of<T: Table + ?Sized>(view: &T, directory: InodeId) -> Option<pb::ShardCommand> {
     let view: &dyn Table = &ByRef(view);
     // If the state cannot be read, the next request reports that.
@@ -99,9 +100,9 @@ fn to_recall(
     Ok(holder(view, &row)?.filter(is_new).map(|lease| (row, lease)))
 }
 
-/// Refuses to renew a lease whose holder is late in releasing a recalled directory (HO-6). The holder may
-/// release it and retry until the lease ends. The leader makes this decision and logs the refusal, so the
-/// rule applies at every level.
+/// Refuses to renew a lease whose holder is late in releasing a recalled write delegation (HO-6). The holder
+/// may release it and retry until the lease ends. The leader makes this decision and logs the refusal, so the
+/// rule applies at every feature level.
 pub(crate) fn check_renewal(view: &dyn Table, lease: u64, now: Time) -> Result<(), OpError> {
     let row: Option<pb::LeaseRow> = schema::get(view, &schema::lease_key(lease))?;
     for directory in row.unwrap_or_default().recalled {
@@ -162,8 +163,8 @@ pub(crate) fn recall(context: &mut ApplyContext<'_, '_>, op: &pb::RecallHold) ->
     done()
 }
 
-/// Reserves a range of inode ids. Reserved ids count as gone until they are used, so they do not add to the
-/// shard's weight.
+/// Reserves a range of inode ids. Reserved ids count as purged inodes until they are used, so they do not add
+/// to the shard's weight.
 pub(crate) fn reserve(context: &mut ApplyContext<'_, '_>, op: &pb::ReserveInodes) -> Answer {
     let mut lease = context.own_lease(op.lease)?;
     let Some(kind) = InodeId(op.like).kind().filter(|_| (1..=RESERVED_MAX).contains(&op.count)) else {
@@ -204,7 +205,8 @@ impl ApplyContext<'_, '_> {
         Ok(row)
     }
 
-    /// Refuses an operation of a holder if its lease has ended, or its condition is not met.
+    /// Refuses an operation that was queued under a write delegation if its lease has ended, and any
+    /// operation whose `unchanged` condition is not met.
     pub fn check_holder(&self, op: &Op, chosen: &pb::ChosenOp) -> Result<(), OpError> {
         if let Some(queued) = chosen.queued {
             self.own_lease(queued.lease)?;
@@ -255,14 +257,14 @@ impl ApplyContext<'_, '_> {
         Ok(())
     }
 
-    /// Returns the time to store in attributes: the time that the holder showed to programs, or the current
-    /// time if the operation was not queued.
+    /// Returns the time to store in attributes: the time that the holder of the write delegation showed to
+    /// programs, or the current time if the operation was not queued.
     pub fn shown_at(&self) -> u64 {
         self.queued.map_or(self.time.0, |queued| queued.shown_at.max(queued.lease).min(self.time.0))
     }
 
-    /// Consumes the id that the holder assigned to this operation's inode. Ranges only shrink, so no id is
-    /// used twice.
+    /// Consumes the reserved id that the holder of a write delegation assigned to this operation's inode.
+    /// Reserved ranges only shrink, so no id is used twice.
     pub fn reserved_inode(&mut self, kind: InodeType) -> Result<Option<InodeId>, OpError> {
         let Some(queued) = self.queued.as_mut().filter(|queued| queued.inode != 0) else { return Ok(None) };
         let lease = queued.lease;

@@ -28,9 +28,10 @@ pub(crate) enum GarbageWait {
 }
 
 impl GarbageWait {
-    /// Determines which blocks of `row` must wait. A file that expired below level 4 has no expiry time.
-    /// Backups start when the cluster reaches that level, which a shard reaches later, so such a file waits
-    /// for a backup that includes the shard's level change.
+    /// Determines which blocks of an expired file's `row` must wait for backups before they are erased. A
+    /// file that expired below feature level 4 has no expiry time. Backups start when the cluster reaches
+    /// that level, which a shard reaches later, so such a file waits for a backup that includes the shard's
+    /// level change.
     pub fn of(
         row: &pb::EdenRow,
         meta: &pb::ShardMetaRow,
@@ -46,12 +47,13 @@ impl GarbageWait {
     }
 }
 
-/// Returns whether the row of this eden file lists deferred objects.
+/// Returns whether the row of this unfinished (eden) file lists bucket objects whose erasure is deferred.
 pub(crate) fn is_deferred(file: InodeId) -> bool {
     file.is_symlink()
 }
 
-/// Returns the first key of the deferred rows, which sort after all other eden files.
+/// Returns the first key of the rows that list objects with deferred erasure. These sort after all other
+/// unfinished (eden) files.
 pub(crate) fn first_deferred_key() -> Vec<u8> {
     schema::eden_key(InodeId::new(InodeType::Symlink, ShardId(0), 0))
 }
@@ -69,7 +71,8 @@ impl ApplyContext<'_, '_> {
         self.put(schema::eden_key(file), &pb::EdenRow { expired: true, expired_at, ..row })
     }
 
-    /// Lists objects that were removed from other rows under `file`, which must be a new symlink id.
+    /// Records bucket objects that were removed from other garbage rows under `file`, for deferred erasure.
+    /// `file` must be a new symlink id.
     pub fn defer(&mut self, file: InodeId, objects: &[pb::Block]) -> Result<(), TableError> {
         if objects.is_empty() {
             self.count_gone(file);

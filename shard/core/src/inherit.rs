@@ -13,7 +13,8 @@ use crate::context::ApplyContext;
 use crate::schema;
 
 impl ApplyContext<'_, '_> {
-    /// Corrects the attributes that a writer has given.
+    /// Corrects the attributes that a writer has given to a new file, according to the current attributes of
+    /// the file that it replaces.
     pub fn inherit(
         &self,
         replaced: InodeId,

@@ -7,7 +7,7 @@ use eggs_proto::{InodeId, Message, pb};
 
 use crate::schema::{self, Key};
 
-/// Calls `each` for every span with blocks in a published file, living or dead, in file order.
+/// Calls `each` for every span with blocks in a published file, deleted or not, in file order.
 ///
 /// # Errors
 /// Fails if `each` fails or a row cannot be read.
@@ -25,7 +25,8 @@ pub fn spans<E: From<TableError>>(
     })
 }
 
-/// Calls `each` with every published file that has pieces of another file, and with that lender.
+/// Calls `each` with every published file that shares data from another file, and with that source file
+/// (lender).
 ///
 /// # Errors
 /// See [`spans`].
@@ -39,8 +40,8 @@ pub fn borrowers<E: From<TableError>>(
     })
 }
 
-/// Calls `each` for every file that has a living name on this shard, whichever shard the file is on. A file
-/// with hard links is visited once, through its anchor.
+/// Calls `each` for every file that has a current name on this shard, whichever shard the file is on. A file
+/// with hard links is visited once, through its hidden directory (anchor).
 ///
 /// # Errors
 /// See [`spans`].

@@ -1,5 +1,5 @@
-//! State that entries record so that versions stay with their keys (SH-33, ADR 0080). Nothing is recorded
-//! below level 5.
+//! State that directory entries record so that S3 object versions stay with their keys when files are moved
+//! (SH-33, ADR 0080). Nothing is recorded below feature level 5.
 
 use eggs_machine::{Table as _, TableError};
 use eggs_proto::limits::{BATCH_OPS_MAX, LEVEL_0_5_0};
@@ -9,8 +9,8 @@ use crate::context::ApplyContext;
 use crate::dead_edges::DeadEdgeRef;
 use crate::{schema, versions};
 
-/// Maximum number of dropped intervals, which bounds the size of a row. Adjacent versions are merged, so only
-/// a hard link with scattered drops gets near the limit.
+/// Maximum number of time intervals of dropped versions in one entry, which bounds the size of its row.
+/// Adjacent intervals are merged, so only a hard link with scattered dropped versions gets near the limit.
 const DROPPED_MAX: usize = 1024;
 
 impl ApplyContext<'_, '_> {
@@ -21,7 +21,7 @@ impl ApplyContext<'_, '_> {
             && (target.is_file() || target.is_directory())
     }
 
-    /// Returns the key state of a new living edge.
+    /// Returns the state that a new directory entry records about its S3 key.
     pub fn key_state_at_birth(&self, directory: InodeId, row: &pb::EdgeRow) -> Option<pb::KeyState> {
         let has_arrived = if directory.is_anchor() {
             self.meta().level >= LEVEL_0_5_0
@@ -33,7 +33,8 @@ impl ApplyContext<'_, '_> {
         pb::KeyState { arrived_at, was_exchanged: state.was_exchanged && has_arrived, ..state }.if_set()
     }
 
-    /// Completes the row of a dead edge. If its inode lives on elsewhere, the version stays.
+    /// Updates the row of a deleted entry whose inode continues under another name, so that the object
+    /// version stays with this key where that is supported.
     pub fn note_departure(&self, directory: InodeId, row: &mut pb::DeadEdgeRow) {
         if row.owned {
             return;
@@ -45,8 +46,8 @@ impl ApplyContext<'_, '_> {
         }
     }
 
-    /// Records that a key is left without a file. Creating a file's first hard link leaves no gap, because
-    /// the link takes the name immediately.
+    /// Records that an S3 key is left without a file (a gap). Creating a file's first hard link leaves no
+    /// gap, because the link takes the name immediately.
     pub fn note_gap(&self, directory: InodeId, row: &mut pb::DeadEdgeRow) {
         let is_linked = row.went_to.as_ref().is_some_and(|next| InodeId(next.directory).is_anchor());
         let is_file = InodeId(row.target).is_file() && !versions::is_marker(row);
@@ -55,8 +56,8 @@ impl ApplyContext<'_, '_> {
         }
     }
 
-    /// Clears the gap left by an unlink in the same command, because a delete marker now takes its place. The
-    /// operations of a command are one nanosecond apart.
+    /// Clears the record that an unlink in the same command left an S3 key without a file, because a delete
+    /// marker now takes the file's place. The operations of a command are one nanosecond apart.
     pub fn close_gap(&mut self, directory: InodeId, key: &[u8]) -> Result<(), TableError> {
         let began = Time(self.time.0.saturating_sub(BATCH_OPS_MAX as u64));
         for name in versions::names_of_key(key) {
@@ -75,8 +76,8 @@ impl ApplyContext<'_, '_> {
         Ok(())
     }
 
-    /// Moves the version state from `death` to the living edge `name`. Used when an inode continues as the
-    /// same version under the same key.
+    /// Moves the version state from the deleted entry `death` to the current entry `name`. Used when an inode
+    /// continues as the same version under the same key.
     pub fn continue_version(&mut self, death: DeadEdgeRef<'_>, name: &[u8]) -> Result<(), TableError> {
         let key = schema::living_key(death.directory, name);
         let dead: Option<pb::DeadEdgeRow> = schema::get(&*self.tx, &death.key())?;
@@ -86,7 +87,7 @@ impl ApplyContext<'_, '_> {
         dead.version = None;
         living.key_state = pb::KeyState { has_left: false, left_gap: false, ..state }.if_set();
         living.dropped = std::mem::take(&mut dead.dropped);
-        // Discard the record that the implied marker at the edge's death was dropped.
+        // Discard any record that the delete marker implied by the old entry's deletion was dropped.
         living.dropped.retain(|part| !part.is_empty() || part.since != death.died_at.0);
         self.put(death.key(), &dead)?;
         self.put(key, &living)

@@ -37,7 +37,7 @@ pub enum Effect {
     Ended {
         lease: u64,
     },
-    /// This [`subject`] has a new version.
+    /// The row that this [`subject`] identifies has a new version, which waiting reads must see.
     Changed(Vec<u8>),
     /// A reader has taken a lease. `user` has the same meaning as in the lease's row.
     ReaderBegan {
@@ -50,7 +50,8 @@ pub enum Effect {
     },
 }
 
-/// Returns the subject that a read waits on, which is the key of the row that holds its version.
+/// Returns the subject that an `AwaitChange` read waits on, which is the key of the row that stores the
+/// watched version.
 pub fn subject(op: &pb::AwaitChange) -> Vec<u8> {
     match op.lease {
         0 if op.name.is_empty() => schema::keys_version_key(InodeId(op.directory)),
@@ -102,8 +103,8 @@ pub(crate) fn end(context: &mut ApplyContext<'_, '_>, op: &pb::EndLease) -> Answ
 }
 
 /// Ends a lease whose timer has run out, unless a renewal has been logged since (LE-1). The lease must also
-/// be past its end time, because the next grant must be later than the `not_after` of every publication under
-/// this lease (LE-2).
+/// be past its end time, because its locks must next be granted later than the `not_after` of every
+/// publication under this lease (LE-2).
 pub(crate) fn expire(context: &mut ApplyContext<'_, '_>, op: &pb::ExpireLease) -> Answer {
     let row = living(&*context.tx, op.lease)?;
     if row.renewals != op.renewals || context.time.0 <= row.ends_at {

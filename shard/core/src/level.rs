@@ -21,8 +21,8 @@ use eggs_proto::retention::Lifetime;
 use crate::cluster::Cluster;
 use crate::context::read_meta;
 
-/// Returns the command with which a leader raises its group to the cluster's level, or `None` if the group is
-/// already there.
+/// Returns the command with which a leader raises its group to the cluster's feature level, or `None` if the
+/// group already has that level.
 ///
 /// # Errors
 /// Fails if the state cannot be read.
@@ -43,8 +43,8 @@ pub fn due<T: Table + ?Sized>(view: &T, cluster: &Cluster) -> Result<Option<pb::
     }))
 }
 
-/// Fails if the group's level is newer than this program supports, which stops the replica before it can
-/// diverge.
+/// Fails if the group's feature level is newer than this program supports, which stops the replica before it
+/// can diverge.
 pub(crate) fn known(level: u32) -> Result<(), TableError> {
     if level <= LEVEL {
         return Ok(());
@@ -55,8 +55,8 @@ pub(crate) fn known(level: u32) -> Result<(), TableError> {
     )))
 }
 
-/// Returns the operation as a group at `level` understands it, or `None` if the operation does not exist at
-/// that level.
+/// Returns the operation as a group at this feature `level` understands it, or `None` if the operation does
+/// not exist at that level.
 pub(crate) fn as_at(level: u32, mut op: Op) -> Option<Op> {
     let is_known = above(level).all(|take| matches!(take(&mut op), LevelAddition::Parts(_)));
     is_known.then_some(op)
@@ -64,17 +64,17 @@ pub(crate) fn as_at(level: u32, mut op: Op) -> Option<Op> {
 
 /// Returns the name of a feature of the operation that [`as_at`] would strip but that must not be ignored.
 pub(crate) fn missing(level: u32, op: &Op) -> Option<&'static str> {
-    // For a group at the current level there are no steps, so the operation is never cloned.
+    // For a group at the current feature level there is nothing to strip, so the operation is never cloned.
     above(level).find_map(|take| match take(&mut op.clone()) {
         LevelAddition::Parts(what) => what,
         LevelAddition::All(what) => Some(what),
     })
 }
 
-/// A function that strips from an operation everything that one level added.
+/// A function that strips from an operation everything that one feature level added.
 type StripFn = fn(&mut Op) -> LevelAddition;
 
-/// Returns the steps for the levels that a group at `level` does not have yet.
+/// Returns the functions that strip the additions of the feature levels above `level`.
 fn above(level: u32) -> impl Iterator<Item = StripFn> {
     const STEPS: [(u32, StripFn); 22] = [
         (LEVEL_PAST, take_level_2),
@@ -103,11 +103,12 @@ fn above(level: u32) -> impl Iterator<Item = StripFn> {
     STEPS.into_iter().filter(move |(since, _)| level < *since).map(|(_, take)| take)
 }
 
-/// The part of an operation that a level added.
+/// The part of an operation that a feature level added.
 enum LevelAddition {
-    /// Zero or more fields. Carries the feature's name if the fields must not be ignored.
+    /// The level added zero or more fields to the operation. Carries the feature's name if the fields must
+    /// not be ignored.
     Parts(Option<&'static str>),
-    /// The operation itself.
+    /// The level added the whole operation.
     All(&'static str),
 }
 
@@ -118,7 +119,7 @@ fn take_spans_aside(op: &mut Op) -> LevelAddition {
     LevelAddition::Parts(is_aside.then_some("several spans in progress"))
 }
 
-/// Strips level 5 support for keeping versions at their keys.
+/// Strips level 5 support for keeping S3 object versions with their keys when files are moved.
 fn take_key_states(op: &mut Op) -> LevelAddition {
     LevelAddition::Parts(match op {
         Op::PutSmall(pb::PutSmall { new_version, .. }) | Op::LinkEden(pb::LinkEden { new_version, .. }) => {
@@ -165,7 +166,7 @@ fn take_versions(op: &mut Op) -> LevelAddition {
     }
 }
 
-/// Strips level 4 support for checking what reaches outside an area.
+/// Strips level 4 support for checking the references that point outside an access area.
 fn take_checks(op: &mut Op) -> LevelAddition {
     let checks = match op {
         Op::MarkArea(op) => take(&mut op.checks),
@@ -204,7 +205,8 @@ fn take_lifetimes(op: &mut Op) -> LevelAddition {
         *kept != before
     };
     match op {
-        // Earlier releases refuse a number that they do not know.
+        // Earlier releases refuse the whole operation if it unsets a setting whose field number they do not
+        // know.
         Op::SetRetention(op) if op.unset.iter().any(|&number| Lifetime::from_number(number).is_some()) => {
             LevelAddition::All(WHAT)
         }
@@ -228,7 +230,8 @@ fn take_lifetimes(op: &mut Op) -> LevelAddition {
 fn take_locked(op: &mut Op) -> LevelAddition {
     const WHAT: &str = "the policy locked";
     match op {
-        // Earlier releases refuse a number that they do not know.
+        // Earlier releases refuse the whole operation if it unsets a setting whose field number they do not
+        // know.
         Op::SetRetention(op) if op.unset.contains(&eggs_proto::retention::LOCKED) => LevelAddition::All(WHAT),
         Op::SetRetention(pb::SetRetention { set: Some(set), .. }) => {
             LevelAddition::Parts(set.locked.take().map(|_| WHAT))
@@ -262,7 +265,8 @@ fn take_return_to_disks(op: &mut Op) -> LevelAddition {
     LevelAddition::Parts(taken.map(|_| "moving spans back to the disks"))
 }
 
-/// Strips level 4 support for inheritance by new versions. Only the row of an eden file stores the field.
+/// Strips level 4 support for new versions inheriting attributes. Only the row of an unfinished (eden) file
+/// stores the field.
 fn take_inheritance(op: &mut Op) -> LevelAddition {
     if let Op::StartEden(pb::StartEden { more: Some(more), .. }) = op {
         more.inheritance = 0;
@@ -305,7 +309,7 @@ fn take_level_3(op: &mut Op) -> LevelAddition {
     LevelAddition::Parts(None)
 }
 
-/// Strips level 3 support for pieces and loans.
+/// Strips level 3 support for sharing data between files (pieces and loans).
 fn take_loans(op: &mut Op) -> LevelAddition {
     const WHAT: &str = "sharing contents";
     let shares = match op {
@@ -367,7 +371,7 @@ fn take_totals(op: &mut Op) -> LevelAddition {
     }
 }
 
-/// Strips level 3 support for areas and S3. No row lists an area below that level.
+/// Strips level 3 support for access areas and S3. No row lists an area below that level.
 fn take_areas(op: &mut Op) -> LevelAddition {
     match op {
         Op::MarkArea(_) => return LevelAddition::All("areas"),

@@ -1,7 +1,8 @@
-//! Purges by users with grants (GC-13, ADR 0057).
+//! Checks the purges that users with grants request (GC-13, ADR 0057).
 //!
 //! Neither such a user nor any shard can see everything that still needs an entry. The leader therefore asks
-//! the registry about the [`entries`] of a request, and logs the answer together with the user's reach.
+//! the registry about the [`entries`] of a request, and logs the answer together with the limits of the
+//! user's access (its reach).
 
 use eggs_machine::Table;
 use eggs_proto::pb::write_op::Op;
@@ -12,7 +13,8 @@ use crate::removal::still_needed;
 use crate::rights::Rights;
 use crate::schema::{self, Key, ShardTable};
 
-/// Maximum number of a file's hard links that one operation examines. Any further links count as foreign.
+/// Maximum number of a file's hard links that one operation examines. Any further links count as outside the
+/// user's access areas.
 const LINKS_MAX: usize = 128;
 
 /// Returns the entries that a request would purge.
@@ -31,7 +33,8 @@ fn entry(op: &pb::Purge) -> pb::DeadEntry {
 /// Refuses to purge an entry that is still needed. Otherwise, adjusts the purge so that the instants of all
 /// snapshots stay readable, regardless of which ones the user named.
 pub(crate) fn check(view: &dyn Table, rights: Rights<'_>, op: &mut pb::Purge) -> Result<(), OpError> {
-    // Below level 4, commands do not carry the registry's answer.
+    // Below feature level 4, commands do not carry the registry's answer about which entries are still
+    // needed.
     let Some(checked) = &rights.reach.purges else { return Ok(()) };
     unless_spared(op, checked)?;
     if InodeId(op.directory).is_anchor() && has_foreign_link(view, rights, op.directory)? {
@@ -41,7 +44,7 @@ pub(crate) fn check(view: &dyn Table, rights: Rights<'_>, op: &mut pb::Purge) ->
     Ok(())
 }
 
-/// Refuses a purge whose entry the registry's answer lists as spared.
+/// Refuses a purge if the registry's answer lists its entry as one that must be kept.
 pub(crate) fn unless_spared(op: &pb::Purge, checked: &pb::PurgeCheck) -> Result<(), pb::Error> {
     let entry = Some(entry(op));
     match checked.spared.iter().find(|spared| spared.entry == entry) {
@@ -52,8 +55,8 @@ pub(crate) fn unless_spared(op: &pb::Purge, checked: &pb::PurgeCheck) -> Result<
     }
 }
 
-/// Returns whether the file has a link outside the user's areas, which is possible if it was linked before
-/// the grant. Only the shard of the anchor knows all links.
+/// Returns whether the file has a hard link outside the user's access areas, which is possible if it was
+/// linked before the grant. Only the shard of the file's hidden directory (anchor) knows all links.
 fn has_foreign_link(view: &dyn Table, rights: Rights<'_>, anchor: u64) -> Result<bool, OpError> {
     let links = view.first_rows(schema::CHILD, anchor, LINKS_MAX + 1)?;
     for (key, _) in &links {

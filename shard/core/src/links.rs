@@ -1,5 +1,5 @@
-//! Hard links (ADR 0044). They give a file several names even though every inode has exactly one owning edge
-//! (SH-16).
+//! Hard links (ADR 0044). They give a file several names even though every inode is owned by exactly one
+//! directory entry (SH-16).
 //!
 //! The versions of such a file are published under one name in a hidden directory, its *anchor*. Each
 //! user-visible name owns a *link*, an inode without contents that points to the anchor. Links are stored on
@@ -20,17 +20,18 @@ use crate::rights::Rights;
 use crate::schema::{self, ShardTable};
 use crate::tally::OwningEntry;
 
-/// Maximum number of an anchor's entries that one operation removes. The collector removes the rest.
+/// Maximum number of entries that one operation removes from a hard-linked file's hidden directory (anchor).
+/// The collector removes the rest.
 const ENTRIES_PER_OP_MAX: usize = 128;
 /// A link that still has no name after this time was abandoned by a client that has exited.
 const STUB_LIFETIME_NS: u64 = 600 * 1_000_000_000;
-/// Maximum number of links that a publication examines to find the areas of a version. If there are more, the
-/// version gets all areas of its anchor.
+/// Maximum number of hard links that a publication examines to find the access areas of a new version. If
+/// there are more, the version gets all areas of the file's hidden directory (anchor).
 const LINKS_LOOKED_AT_MAX: usize = 1024;
 
 /// Completes the attributes of a hard-linked file. A link gets the attributes of the version it leads to, and
-/// a version also gets attributes from its anchor. Returns `None` if the version at instant `at` (0 means
-/// now) was collected.
+/// a version also gets attributes from the file's hidden directory (anchor). Returns `None` if the version at
+/// instant `at` (0 means now) was collected.
 pub(crate) fn attributes(
     view: &dyn Table,
     own: pb::Attributes,
@@ -69,7 +70,8 @@ pub(crate) fn check_no_link(inode: InodeId) -> Result<InodeId, pb::Error> {
 }
 
 impl ApplyContext<'_, '_> {
-    /// Returns the row of a link or version on this shard, if it has an anchor.
+    /// Returns the row of a link or version on this shard, if it belongs to a hard-linked file's hidden
+    /// directory (anchor).
     pub fn anchored(&self, inode: InodeId) -> Result<Option<pb::FileRow>, TableError> {
         let row: Option<pb::FileRow> = schema::get(&*self.tx, &schema::file_key(inode))?;
         Ok(row.filter(|row| row.anchor != 0))
@@ -79,7 +81,8 @@ impl ApplyContext<'_, '_> {
         if anchor.is_anchor() { schema::get(&*self.tx, &schema::directory_key(anchor)) } else { Ok(None) }
     }
 
-    /// Like [`ApplyContext::directory`], but also accepts anchors. Used by the operations that write files.
+    /// Loads a directory like [`ApplyContext::directory`], but also accepts the hidden directories of
+    /// hard-linked files (anchors). Used by the operations that write files.
     pub fn directory_or_anchor(&self, id: u64) -> Result<(InodeId, pb::DirectoryRow), OpError> {
         match self.anchor_row(InodeId(id))? {
             Some(row) if row.links > 0 => Ok((InodeId(id), row)),
@@ -87,8 +90,9 @@ impl ApplyContext<'_, '_> {
         }
     }
 
-    /// Returns where to publish a file that replaces `expected`. The file goes to the anchor if its writer
-    /// declares it a version of `expected`, and `expected` was hard-linked while the file was being written.
+    /// Returns where to publish a file that replaces `expected`. If `expected` was hard-linked while the file
+    /// was being written, and the writer declares the file a version of it, the file goes to the hidden
+    /// directory (anchor) of `expected`.
     pub fn destination(
         &self,
         (directory, name): (u64, &Bytes),
@@ -107,9 +111,9 @@ impl ApplyContext<'_, '_> {
         self.directory_or_anchor(directory).map(|(directory, row)| (directory, row, name))
     }
 
-    /// Returns the areas of a file that is published in a directory with `areas`. In an anchor, these are
-    /// only the areas in which the file still has a name (AR-1). A file without any name keeps all areas, so
-    /// that it can be undeleted.
+    /// Returns the access areas of a file that is published in a directory with `areas`. In a hard-linked
+    /// file's hidden directory (anchor), these are only the areas in which the file still has a name (AR-1).
+    /// A file without any name keeps all areas, so that it can be undeleted.
     pub fn areas_of_version(&self, directory: InodeId, areas: &[u64]) -> Result<Vec<u64>, TableError> {
         if !directory.is_anchor() || areas.is_empty() || !self.checks_areas() {
             return Ok(areas.to_vec());
@@ -132,7 +136,8 @@ impl ApplyContext<'_, '_> {
         Ok(areas.iter().copied().filter(|area| !(is_known && left.contains(area))).collect())
     }
 
-    /// Refuses a new version or link of a file whose names in the caller's areas are all deleted.
+    /// Refuses a new version or link of a hard-linked file whose names in the caller's access areas are all
+    /// deleted.
     pub fn check_named(&self, rights: Rights<'_>, anchor: u64) -> Result<(), OpError> {
         let Some(row) = self.anchor_row(InodeId(anchor))?.filter(|_| self.checks_areas()) else {
             return Ok(());
@@ -147,8 +152,8 @@ impl ApplyContext<'_, '_> {
         Ok(found.and_then(|found| found.linked).map_or(inode, |linked| InodeId(linked.version)))
     }
 
-    /// Records that a link gained or lost a living name at instant `at`. If there are several reports, the
-    /// one with the latest instant wins.
+    /// Records that a hard link gained or lost its current name at instant `at`. If there are several
+    /// reports, the one with the latest instant wins.
     pub fn mark_link(&mut self, link: InodeId, named: bool, at: Time) -> Result<(), TableError> {
         let row = if link.is_link() { self.anchored(link)? } else { None };
         let Some(row) = row.filter(|row| row.changed_at < at.0) else { return Ok(()) };
@@ -164,20 +169,21 @@ impl ApplyContext<'_, '_> {
         if had_names != (row.named_links > 0) {
             self.changing(anchor)?;
         }
-        // Purging a dead name is invisible to programs, so it does not update the change time.
+        // Purging an already deleted name is invisible to programs, so it does not update the change time.
         if links == 0 || named != 0 {
             row.changed_at = self.time.0;
         }
         self.put(schema::directory_key(anchor), &row)
     }
 
-    /// Permanently deletes a link that no edge owns.
+    /// Permanently deletes a hard link inode that no directory entry owns.
     pub fn purge_link(&mut self, link: InodeId) -> Result<(), TableError> {
         let Some(row) = self.anchored(link)? else { return Ok(()) };
         self.tx.delete(schema::file_key(link))?;
         self.tx.delete(schema::unpropagated_key(link))?;
         self.tx.delete(schema::child_key(InodeId(row.anchor), link))?;
-        // The first link reports the file's history, and the deleted link may have been the first.
+        // The first link reports the totals of the file's history, and the deleted link may have been the
+        // first.
         if let Some((key, _)) = self.tx.first_rows(schema::CHILD, row.anchor, 1)?.first()
             && let Some(schema::Key::Child(_, first)) = schema::Key::parse(key)
         {
@@ -188,7 +194,8 @@ impl ApplyContext<'_, '_> {
         self.tidy_anchor(InodeId(row.anchor))
     }
 
-    /// Purges the link of a stub, unless a transaction is giving it its name.
+    /// Purges a new hard link that only a temporary entry (stub) owns, unless a transaction is giving the
+    /// link its name.
     pub fn purge_stub(&mut self, (key, value): Row) -> Result<(), TableError> {
         let stub: pb::DeadEdgeRow = schema::decode(value)?;
         if stub.transaction != 0 || !InodeId(stub.target).is_link() {
@@ -198,7 +205,7 @@ impl ApplyContext<'_, '_> {
         self.purge_link(InodeId(stub.target))
     }
 
-    /// Handles a collector visit to an anchor.
+    /// Handles a collector visit to the hidden directory of a hard-linked file (anchor).
     pub fn visit_anchor(&mut self, anchor: InodeId) -> Result<(), TableError> {
         for (key, value) in self.stubs(anchor)? {
             let stub: pb::DeadEdgeRow = schema::decode(value.clone())?;
@@ -214,8 +221,8 @@ impl ApplyContext<'_, '_> {
         self.tx.page(&prefix, &prefix_end(&prefix), ENTRIES_PER_OP_MAX)
     }
 
-    /// Removes as much as currently possible of an anchor that has no links, and schedules the next collector
-    /// visit for the remainder.
+    /// Removes as much as currently possible of a hard-linked file's hidden directory (anchor) once the file
+    /// has no links, and schedules the next collector visit for the remainder.
     pub fn tidy_anchor(&mut self, anchor: InodeId) -> Result<(), TableError> {
         let Some(mut row) = self.anchor_row(anchor)? else { return Ok(()) };
         if row.links == 0 {
@@ -253,8 +260,8 @@ impl ApplyContext<'_, '_> {
         Ok(())
     }
 
-    /// Releases the version that a dead entry of an anchor without links owns. Returns false if the entry
-    /// must be kept.
+    /// Releases the file version that a deleted entry owns, in the hidden directory (anchor) of a file with
+    /// no links left. Returns false if the entry must be kept.
     fn release_version(&mut self, edge: &pb::DeadEdgeRow) -> Result<bool, TableError> {
         let version = InodeId(edge.target);
         let row: pb::FileRow = schema::get(&*self.tx, &schema::file_key(version))?.unwrap_or_default();

@@ -1,9 +1,9 @@
-//! Directory listings: the current entries, the entries at a past instant, or the dead entries.
+//! Directory listings: the current entries, the entries at a past instant, or the deleted (dead) entries.
 //!
-//! Names are returned in byte order. A listing at an instant merges the living and dead maps, and returns the
-//! version of each name that was visible then (at most one, by SH-5). Rows are read sequentially while names
-//! have few versions. If a name has many versions, the listing seeks to the next name, so that its cost does
-//! not grow with the number of versions.
+//! Names are returned in byte order. A historical listing merges the tables of living and deleted entries,
+//! and returns the version of each name that was visible at the requested instant (at most one, by SH-5).
+//! Rows are read sequentially while names have few versions. If a name has many versions, the listing seeks
+//! to the next name, so that its cost does not grow with the number of versions.
 
 mod newest_first;
 
@@ -36,8 +36,8 @@ const ROWS_PER_ENTRY: usize = 16;
 const SEEK_ROWS: usize = 8;
 /// Maximum number of rows read in one batch.
 const BATCH_ROWS_MAX: usize = 256;
-/// Size of the first batch from the dead map in a historical listing, before it is known how many versions
-/// the names have.
+/// Size of the first batch of deleted entries that a historical listing reads, before it knows how many
+/// versions the names have.
 const FIRST_BATCH_ROWS: usize = 32;
 /// Size of a probe, a batch that is read to test whether names have few versions.
 const PROBE_ROWS: usize = 16;
@@ -66,7 +66,7 @@ pub(crate) fn list(shard: ShardId, view: &dyn Table, op: &pb::List) -> Result<pb
         return Err(ShardError::InvalidName.with("invalid prefix or start of a listing").into());
     }
     op.only.as_ref().map_or(Ok(()), check_names)?;
-    // A 0.3.0 host would reply in the opposite order.
+    // A 0.3.0 host would ignore `newest_first` and list the oldest versions first.
     if op.newest_first && read_meta(view)?.level < LEVEL_0_4_0 {
         let what = "listing versions must wait until all hosts have the new version";
         return Err(ShardError::UnsupportedVersion.with(what).into());
@@ -93,7 +93,8 @@ pub(crate) fn list(shard: ShardId, view: &dyn Table, op: &pb::List) -> Result<pb
     } else {
         let is_known = removal::is_known(view, directory, &row, Time(op.at))?;
         if !is_known && !op.goes_on {
-            // 0.1.0 clients cannot be told which names are missing.
+            // Fail the whole listing, because 0.1.0 clients cannot be told which names are missing from
+            // history.
             return Err(not_kept(format_args!("directory {directory}"), Time(row.removed_until)).into());
         }
         page.of_wanted_names(|page| page.at(directory, Time(op.at), is_known))?;
@@ -131,7 +132,7 @@ struct ListPageBuilder<'a> {
     shard: ShardId,
     view: &'a dyn Table,
     op: &'a pb::List,
-    /// Set while only the rows of this name are read.
+    /// If set, only the rows of this name are read.
     name: Option<&'a Bytes>,
     limit: usize,
     bytes: usize,
@@ -139,7 +140,8 @@ struct ListPageBuilder<'a> {
 }
 
 impl<'a> ListPageBuilder<'a> {
-    /// Runs `list` once for all names, or for each of `List.only` until the page is full.
+    /// Runs `list` once over the whole directory or, if `List.only` is set, once per requested name until the
+    /// page is full.
     fn of_wanted_names(
         &mut self,
         list: impl Fn(&mut Self) -> Result<(), TableError>,
@@ -152,7 +154,8 @@ impl<'a> ListPageBuilder<'a> {
             if !self.reply.more {
                 continue;
             }
-            // The last name of the page may be an unknown name.
+            // Set the resume position explicitly, because the page may end with an `unknown` name rather than
+            // an entry.
             if let Some(before) =
                 before.filter(|_| self.reply.looked_at.is_empty() && !self.reply.unknown.is_empty())
             {
@@ -190,8 +193,8 @@ impl<'a> ListPageBuilder<'a> {
         Ok(())
     }
 
-    /// Adds a name whose version at the requested instant has been collected. Returns false if the page is
-    /// full.
+    /// Reports a name as unknown, because its version at the requested instant has been garbage-collected.
+    /// Returns false if the page is full.
     fn add_unknown(&mut self, name: &Bytes) -> bool {
         if self.reply.entries.len() + self.reply.unknown.len() >= self.limit || self.bytes >= PAGE_BYTES {
             self.reply.more = true;
@@ -202,9 +205,9 @@ impl<'a> ListPageBuilder<'a> {
         true
     }
 
-    /// Lists the directory as of `at`. For each name, uses the first edge that died after `at`, or else the
-    /// living edge. `is_known` means that a name without a matching edge really did not exist at that
-    /// instant.
+    /// Lists the directory as of `at`. For each name, uses the first entry that was deleted after `at`, or
+    /// else the living entry. `is_known` means that a name without a matching entry really did not exist at
+    /// that instant.
     fn at(&mut self, directory: InodeId, at: Time, is_known: bool) -> Result<(), TableError> {
         let mut living = self.living_rows(directory, BATCH_ROWS_MAX.min(self.limit + 1));
         let mut dead = self.dead_rows(directory, FIRST_BATCH_ROWS.min(self.limit + 1));
@@ -225,8 +228,8 @@ impl<'a> ListPageBuilder<'a> {
                 let edge: pb::EdgeRow = schema::decode(value)?;
                 name = key.slice_ref(living_name(&key)?);
                 thinned = edge.thinned;
-                // The name of a locked placeholder may have been exchanged by that instant. The caller
-                // resolves this.
+                // Hide a placeholder unless a transaction has locked it. A locked name may already have been
+                // exchanged with another name at that instant, which the caller must determine.
                 let is_hidden = edge.placeholder && edge.transaction == 0;
                 entry = (edge.created_at <= at.0 && !is_hidden).then(|| living_entry(name.clone(), edge));
             }
@@ -249,8 +252,8 @@ impl<'a> ListPageBuilder<'a> {
                     dead.skip_to(end);
                     let edge: pb::DeadEdgeRow = schema::decode(value)?;
                     thinned = edge.thinned;
-                    // Report the entry as living, as it was then. The current living edge was created later
-                    // (SH-5).
+                    // Report the deleted entry as living, because it was at that instant. The name's current
+                    // entry was created later (SH-5).
                     entry = (edge.created_at <= at.0).then(|| pb::Entry {
                         name: name.clone(),
                         target: edge.target,
@@ -302,7 +305,8 @@ impl<'a> ListPageBuilder<'a> {
         Ok(())
     }
 
-    /// Like [`ListPageBuilder::add`], but for a row of the dead map. Skips delete markers unless they were requested.
+    /// Like [`ListPageBuilder::add`], but for a deleted entry. Skips delete markers unless they were
+    /// requested.
     fn add_dead(
         &mut self,
         directory: InodeId,
@@ -333,13 +337,14 @@ impl<'a> ListPageBuilder<'a> {
     }
 
     /// Returns whether the page has examined enough rows. The number is bounded because reads run on the
-    /// thread that serves all groups. Callers that cannot resume between entries always get at least one
-    /// entry, however long that takes.
+    /// thread that serves all consensus groups. Callers that cannot resume between entries always get at
+    /// least one entry, however long that takes.
     fn has_looked_enough(&self, rows: usize) -> bool {
         if !self.op.goes_on {
             rows >= SCAN_ROWS_MAX && !self.reply.entries.is_empty()
         } else if self.op.dead && self.op.until != 0 {
-            // The collector asks for short pages so that clients do not wait, and may skip most entries.
+            // Scale the limit with the page size. The garbage collector asks for short pages so that it does
+            // not delay clients, and its listing may skip most entries.
             rows >= (self.limit * ROWS_PER_ENTRY).min(LOOKED_AT_MAX)
         } else {
             rows >= LOOKED_AT_MAX
@@ -353,7 +358,8 @@ impl<'a> ListPageBuilder<'a> {
         }
     }
 
-    /// Returns the living rows of names with the prefix, starting after the previous page.
+    /// Returns a cursor over the living entries whose names have the requested prefix, starting after the
+    /// previous page.
     fn living_rows(&self, directory: InodeId, page: usize) -> RowCursor<'a> {
         let prefix = schema::living_key(directory, &self.op.prefix);
         let from = match &self.op.after_name[..] {
@@ -368,8 +374,9 @@ impl<'a> ListPageBuilder<'a> {
         RowCursor::new(self.view, from, prefix_end(&prefix), page)
     }
 
-    /// Returns the dead rows of names with the prefix, starting after the previous page. A listing of the
-    /// dead map resumes after a death, and other listings resume after a name.
+    /// Returns a cursor over the deleted entries whose names have the requested prefix, starting after the
+    /// previous page. A listing of deleted entries resumes after one version of a name, and other listings
+    /// resume after the whole name.
     fn dead_rows(&self, directory: InodeId, page: usize) -> RowCursor<'a> {
         let mut prefix = schema::id_key(schema::DEAD, directory.0);
         prefix.extend_from_slice(&self.op.prefix);
@@ -378,7 +385,7 @@ impl<'a> ListPageBuilder<'a> {
             name if self.op.dead && !self.op.newest_first => {
                 after(&schema::dead_key(directory, name, Time(self.op.after_died_at))).max(prefix.clone())
             }
-            // The older deaths of this name have not been listed yet.
+            // Resume within this name, because its older deleted entries have not been listed yet.
             name if self.op.dead && self.op.after_died_at != 0 => {
                 schema::dead_key(directory, name, Time::ZERO).max(prefix.clone())
             }
@@ -493,7 +500,8 @@ impl<'a> RowCursor<'a> {
     fn next_page(&mut self) -> usize {
         let needed = self.read - self.skipped;
         if self.read > needed * SEEK_ROWS {
-            // A single name with many versions does not end sequential reading.
+            // Fall back to a small batch first, so that a single name with many versions does not stop
+            // sequential reading.
             return if self.page > PROBE_ROWS { PROBE_ROWS } else { 1 };
         }
         if self.page > 1 {

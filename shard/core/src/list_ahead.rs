@@ -11,11 +11,12 @@ use crate::read::PAGE_BYTES;
 /// milliseconds.
 const DIRECTORIES_MAX: usize = 32;
 const ENTRIES_MAX: usize = 1024;
-/// A directory with more entries is worth a request of its own.
+/// Maximum number of entries in a directory that is listed ahead. A larger directory is worth a request of
+/// its own.
 const EACH_MAX: u32 = 256;
 
-/// Lists the directories that follow `page`, which is the reply to the request without `ahead`. The result
-/// and `page` together still fit in one message.
+/// Lists the directories that a tree walk will enter after `page`, which is the reply to the request without
+/// `ahead`. The result and `page` together still fit in one message.
 pub(crate) fn list_ahead(
     shard: ShardId,
     view: &dyn Table,

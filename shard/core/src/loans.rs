@@ -1,17 +1,17 @@
-//! Loans are shared references that keep a file from being purged while other files have pieces of it (LN-1,
-//! LN-2).
+//! Loans: references that prevent a source file (the lender) from being purged while other files (its
+//! borrowers) share ranges of it, called pieces (LN-1, LN-2).
 //!
 //! The lender's shard has an R row for each loan, and the borrower's row lists its lenders. Within a shard,
 //! one command changes both. Across shards, this order keeps them consistent:
 //!
-//! 1. The eden file lists the lender, so the loan will be returned even if the writer fails.
+//! 1. The unfinished (eden) file lists the lender, so the loan will be returned even if the writer fails.
 //! 2. `Lend` creates the loan and replies with a receipt.
 //! 3. Pieces are accepted only with that receipt.
 //! 4. When the borrower is deleted or loses its pieces, an expired eden file lists the loan as garbage.
 //! 5. The janitor sends `ReturnLoans`, and then `ForgetGarbage`.
 //!
-//! Ids are never reused and a published file gets no new lenders, so a loan that has ended stays ended. A
-//! return can therefore safely arrive late or twice.
+//! Ids are never reused and a published file gets no new lenders, so a loan that has ended stays ended.
+//! `ReturnLoans` can therefore safely arrive late or twice.
 
 use eggs_machine::table::{after, prefix_end};
 use eggs_machine::{Table, TableError};
@@ -22,12 +22,13 @@ use crate::context::{ApplyContext, OpError, local, read_meta};
 use crate::read::{file_row, page_limit};
 use crate::schema::{self, Key, ShardTable};
 
-/// Maximum number of loans that one command ends because their borrowers are deleted. Ending a loan may purge
-/// a file that has loans itself. The remaining loans become garbage.
+/// Maximum number of shared-data references (loans) that one command releases because the files that held
+/// them are deleted. Releasing one may purge a source file that has such references itself. The remaining
+/// references become garbage.
 const ENDED_MAX: usize = 1024;
 
 impl ApplyContext<'_, '_> {
-    /// Records files on other shards as possible lenders of a pending file.
+    /// Records files on other shards as possible sources of shared data (lenders) for an unfinished file.
     pub fn list_lenders(&self, row: &mut pb::EdenRow, lenders: &[u64]) -> Result<(), pb::Error> {
         for &lender in lenders {
             let lender = regular_file(lender)?;
@@ -46,7 +47,8 @@ impl ApplyContext<'_, '_> {
         Ok(self.meta().loans_unsure_since != 0 && row.size > 0 || self.tx.has_rows(schema::LOAN, file.0)?)
     }
 
-    /// Ends up to `limit` loans within this shard. Removes their lenders from `lenders` and returns them.
+    /// Releases up to `limit` of `borrower`'s references to source files on this shard. Removes those files
+    /// from `lenders` and returns them.
     pub fn end_loans(
         &mut self,
         borrower: InodeId,
@@ -60,8 +62,8 @@ impl ApplyContext<'_, '_> {
         Ok(ended)
     }
 
-    /// Drops as many of an expiring file's pieces and loans as can be dropped cheaply. Returns the lenders
-    /// whose loan was ended.
+    /// Drops as many of an expiring file's shared ranges and references to source files (loans) as can be
+    /// dropped cheaply. Returns the source files whose reference was released.
     pub fn stop_borrowing(
         &mut self,
         file: InodeId,
@@ -73,7 +75,7 @@ impl ApplyContext<'_, '_> {
     }
 }
 
-/// Checks that `id` is a regular file, because only regular files can lend and borrow.
+/// Checks that `id` is a regular file, because only regular files can share data.
 pub(crate) fn regular_file(id: u64) -> Result<InodeId, pb::Error> {
     match InodeId(id) {
         id if id.is_file() && !id.is_link() => Ok(id),
@@ -84,7 +86,7 @@ pub(crate) fn regular_file(id: u64) -> Result<InodeId, pb::Error> {
     }
 }
 
-/// Adds a lender to a sorted list. Returns whether it was newly added.
+/// Adds a source file (lender) to a sorted list. Returns whether it was newly added.
 pub(crate) fn insert(lenders: &mut Vec<u64>, lender: InodeId) -> Result<bool, pb::Error> {
     let Err(at) = lenders.binary_search(&lender.0) else { return Ok(false) };
     if lenders.len() >= LENDERS_MAX {
@@ -94,7 +96,7 @@ pub(crate) fn insert(lenders: &mut Vec<u64>, lender: InodeId) -> Result<bool, pb
     Ok(true)
 }
 
-/// Refuses too many loans for one operation.
+/// Fails if there are too many shared-data references (loans) for one operation.
 pub(crate) fn bounded(loans: &[pb::Loan]) -> Result<&[pb::Loan], pb::Error> {
     match loans.len() {
         0..=LENDERS_MAX => Ok(loans),
@@ -102,12 +104,14 @@ pub(crate) fn bounded(loans: &[pb::Loan]) -> Result<&[pb::Loan], pb::Error> {
     }
 }
 
-/// Returns the borrower of the loans that the eden file `file` lists.
+/// Returns the file that holds the shared-data references (loans) listed in the row of the unfinished file
+/// `file`.
 pub(crate) fn borrower(file: InodeId, row: &pb::EdenRow) -> u64 {
     if row.borrower == 0 { file.0 } else { row.borrower }
 }
 
-/// Returns whether a borrower on the view's shard lists the lender, and is published or has a writer.
+/// Returns whether `borrower`, a file on the view's shard, lists `lender` as a source of shared data and is
+/// either published or still being written.
 pub(crate) fn is_in_use(view: &dyn Table, lender: InodeId, borrower: InodeId) -> Result<bool, TableError> {
     if let Some(row) = schema::get::<pb::FileRow, _>(view, &schema::file_key(borrower))? {
         return Ok(row.lenders.contains(&lender.0));
@@ -126,8 +130,8 @@ pub(crate) fn states(
     for loan in bounded(&op.loans)? {
         let borrower = local(shard, loan.borrower)?;
         let eden: Option<pb::EdenRow> = schema::get(view, &schema::eden_key(borrower))?;
-        // A file that does not exist yet, or still has a writer, could list the lender before a return
-        // decided now would arrive.
+        // Report the loan as pending if the borrowing file does not exist yet or is still being written. That
+        // file could start using the source file before a request to release the loan arrives.
         reply.push_states(if borrower.counter() >= next_file || eden.is_some_and(|row| !row.expired) {
             pb::LoanState::Pending
         } else if is_in_use(view, InodeId(loan.lender), borrower)? {

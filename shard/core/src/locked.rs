@@ -1,4 +1,4 @@
-//! Prevents any login from purging what a locked snapshot contains (BK-7, ADR 0061).
+//! Prevents any logged-in user from purging the contents of a locked snapshot (BK-7, ADR 0061).
 //!
 //! A shard knows neither paths nor snapshots. For a request without the cluster secret, the leader therefore
 //! sends the request's [`question`] to the registry, and logs the outcome with [`guard`]. Users with grants
@@ -11,15 +11,17 @@ use eggs_proto::{ServiceError, ShardError, pb};
 
 use crate::limited_purge::{self, unless_spared};
 
-/// Returns the entries to ask the registry about, or `None` if no lock can affect the request.
+/// Returns the deleted entries that the registry must check against locked snapshots, or `None` if no
+/// snapshot lock can affect the request.
 pub fn question(write: &pb::Write) -> Option<Vec<pb::DeadEntry>> {
     let is_concerned = |op: &Op| matches!(op, Op::Purge(_)) || op.ends_loans();
     let mut ops = write.ops.iter().filter_map(|op| op.op.as_ref());
-    // `prepare` refuses longer requests.
+    // Skip oversized batches, which `prepare` refuses anyway.
     (write.ops.len() <= BATCH_OPS_MAX && ops.any(is_concerned)).then(|| limited_purge::entries(write))
 }
 
-/// Marks the operations of a prepared command that the registry's answer forbids.
+/// Marks the operations of a prepared command as refused if the registry's check of locked snapshots forbids
+/// them.
 pub fn guard(command: &mut pb::ShardCommand, checked: &pb::PurgeCheck) {
     for chosen in &mut command.ops {
         if let Some(op) = chosen.op.as_mut().and_then(|op| op.op.as_mut())

@@ -1,4 +1,5 @@
-//! The shard state machine. It applies commands in which all choices are already made, and returns replies.
+//! The shard state machine. It applies commands in which the leader has already made all choices, such as
+//! block placement, and returns replies.
 
 use bytes::Bytes;
 use eggs_machine::{Machine, Outcome, Table, TableError, Tx};
@@ -115,7 +116,7 @@ fn result(time: Time, result: pb::write_result::Result) -> pb::WriteResult {
     pb::WriteResult { result: Some(result), time: time.0 }
 }
 
-/// Calls the function of an operation with the arguments that the table names.
+/// Calls an operation's handler with the arguments that the table of operations lists for it.
 macro_rules! apply {
     ($module:ident $function:ident (op, choices) $context:ident $op:ident $choices:ident) => {
         ops::$module::$function($context, $op, $choices)
@@ -140,7 +141,7 @@ macro_rules! dispatch {
         { $($own:ident $own_module:ident::$own_function:ident $own_arguments:tt;)* }
         { $($step:ident $number:literal $step_module:ident::$step_function:ident;)* }
     ) => {
-        /// Runs an operation, using the table in `eggs_proto`.
+        /// Runs an operation by dispatching on the table of operations in `eggs_proto`.
         fn dispatch(
             context: &mut ApplyContext<'_, '_>,
             op: Op,

@@ -17,8 +17,8 @@ use crate::context::ApplyContext;
 use crate::dead_edges::DeadEdgeRef;
 use crate::schema::{self, ShardTable};
 
-/// An attribute change within this time of a file's creation is covered by the file's birth row. `cp -p` and
-/// `rsync` set attributes just after creating a file.
+/// An attribute change within this time of a file's creation is covered by the index row for that creation.
+/// `cp -p` and `rsync` set attributes just after creating a file.
 const AMENDED_WITHIN_NS: u64 = 10_000_000_000;
 
 pub(crate) fn of(row: &pb::DirectoryRow) -> Option<pb::NameIndex> {
@@ -34,8 +34,8 @@ impl ApplyContext<'_, '_> {
         self.put(schema::birth_key(directory, at, name), &pb::Done {})
     }
 
-    /// Indexes the death of an entry. Must be called before the dead entry is written. A placeholder leaves
-    /// no death row.
+    /// Indexes the deletion of an entry. Must be called before the deleted entry is written. Deleting a
+    /// placeholder adds no index row.
     pub fn index_death(&mut self, death: DeadEdgeRef<'_>, old: &pb::EdgeRow) -> Result<(), TableError> {
         let DeadEdgeRef { directory, name, died_at } = death;
         if !self.index_if_large(directory)? {
@@ -48,7 +48,7 @@ impl ApplyContext<'_, '_> {
         self.put(schema::death_key(directory, died_at, name), &pb::Done {})
     }
 
-    /// Removes the index row of a dead entry that is being permanently deleted.
+    /// Removes the index row of a deleted entry that is being purged.
     pub fn unindex(&mut self, death: DeadEdgeRef<'_>) -> Result<(), TableError> {
         if self.index(death.directory)?.is_none() {
             return Ok(());
@@ -56,8 +56,8 @@ impl ApplyContext<'_, '_> {
         self.tx.delete(schema::death_key(death.directory, death.died_at, death.name))
     }
 
-    /// Records that the attributes of a file are changing. Readers find hard links and files on other shards
-    /// through their C rows.
+    /// Records in the directory's name index that a file's attributes are changing. Hard links and files on
+    /// other shards are skipped, because readers find them through their child (C) rows.
     pub fn index_attributes(&mut self, file: &pb::FileRow) -> Result<(), TableError> {
         let directory = InodeId(file.counted_in);
         if directory.is_null() || directory.shard() != self.shard {
@@ -75,8 +75,8 @@ impl ApplyContext<'_, '_> {
         Ok(())
     }
 
-    /// Records that a name was unlocked. The name had no C row while it was locked, so a reader may have
-    /// missed a change to its target.
+    /// Records in the directory's name index that a name was unlocked. The name had no child (C) row while it
+    /// was locked, so a reader may have missed a change to its target.
     pub fn index_unlock(&mut self, directory: InodeId) -> Result<(), TableError> {
         if let Some(index) = self.index(directory)? {
             self.tally(directory)?.index = Some(pb::NameIndex { missed_at: self.time.0, ..index });
@@ -84,7 +84,8 @@ impl ApplyContext<'_, '_> {
         Ok(())
     }
 
-    /// Unlike [`ApplyContext::tally`], this does not make the command write the directory's row.
+    /// Returns the state of a directory's name index. Unlike [`ApplyContext::tally`], this does not make the
+    /// command write the directory's row.
     fn index(&self, directory: InodeId) -> Result<Option<pb::NameIndex>, TableError> {
         if self.meta().level < LEVEL_0_4_0 {
             return Ok(None);
@@ -96,8 +97,9 @@ impl ApplyContext<'_, '_> {
         Ok(row.as_ref().and_then(of))
     }
 
-    /// Creates the index if the directory is large, and returns whether the directory has one. The index is
-    /// not created until counting has finished, because only then do files know their directory.
+    /// Creates the name index if the directory is large, and returns whether the directory has one. The index
+    /// is not created until all entries have been counted, because only then does each file's row record its
+    /// directory.
     fn index_if_large(&mut self, directory: InodeId) -> Result<bool, TableError> {
         if self.meta().level < LEVEL_0_4_0 || directory.is_anchor() {
             return Ok(false);

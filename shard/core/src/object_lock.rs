@@ -1,12 +1,12 @@
 //! Object locks and legal holds (SH-31, ADR 0081).
 //!
-//! A lock is stored in the entry that owns the file, so every operation that would take the file from that
-//! entry checks the lock when it is applied. Unlink and replace need no check, because the dead entry keeps
-//! both the file and the lock.
+//! A lock is stored in the directory entry that owns the file, so every operation that would detach the file
+//! from that entry checks the lock when it is applied. Unlink and replace need no check, because the deleted
+//! entry keeps both the file and the lock.
 //!
 //! A shard does not know inherited policies. Before the leader logs a lock, it therefore sends the request's
-//! [`questions`] to the registry, and [`refuse`]s whatever the registry does not allow. [`AllowedLocksCache`] caches
-//! the answers. [`renames`] of directories are checked in the same way.
+//! [`questions`] to the registry, and [`refuse`]s whatever the registry does not allow. [`AllowedLocksCache`]
+//! caches the answers. [`renames`] of directories are checked in the same way.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -34,12 +34,12 @@ const REMEMBERED_FOR: Duration = Duration::from_secs(5);
 const DIRECTORIES_MAX: usize = 4096;
 
 impl ApplyContext<'_, '_> {
-    /// Refuses to take a file from an entry that has this state.
+    /// Fails if an object lock or legal hold in `state` forbids detaching the file from its directory entry.
     pub fn check_unlocked(&self, state: Option<pb::VersionState>) -> Result<(), OpError> {
         Ok(state.unwrap_or_default().check_unlocked(self.lock_date())?)
     }
 
-    /// Copies a lock to the row of its file, so that attribute changes can check it.
+    /// Copies an object lock to the row of the locked file, so that attribute changes can check the lock.
     pub fn note_lock(&mut self, file: InodeId, state: pb::VersionState) -> Result<(), TableError> {
         let key = schema::file_key(file);
         let row: Option<pb::FileRow> = schema::get(&*self.tx, &key)?;
@@ -66,8 +66,8 @@ impl ApplyContext<'_, '_> {
     }
 }
 
-/// Returns the directory in which an operation adds a lock or a legal hold, and the lock's date. Ending a
-/// legal hold needs no policy.
+/// Returns the directory in which an operation adds an object lock or a legal hold, and the lock's expiry
+/// date. Releasing a legal hold needs no policy.
 fn locks_in(op: &pb::WriteOp) -> Option<(u64, u64)> {
     let (directory, until, has_legal_hold) = match op.op.as_ref()? {
         Op::LockVersion(op) => (op.directory, op.until, op.legal_hold == Some(true)),
@@ -80,10 +80,10 @@ fn locks_in(op: &pb::WriteOp) -> Option<(u64, u64)> {
     (until != 0 || has_legal_hold).then_some((directory, until))
 }
 
-/// Returns what the registry must allow for a request, as one question per directory.
+/// Returns the object locks that the registry must allow for a request, as one query per directory.
 pub fn questions(write: &pb::Write) -> Vec<pb::AllowLock> {
     let mut dates = BTreeMap::<u64, u64>::new();
-    // `prepare` refuses longer requests.
+    // Ignore the rest of an oversized batch, which `prepare` refuses anyway.
     for (directory, until) in write.ops.iter().take(BATCH_OPS_MAX).filter_map(locks_in) {
         let latest = dates.entry(directory).or_default();
         *latest = until.div_ceil(ROUNDING_NS).saturating_mul(ROUNDING_NS).max(*latest);
@@ -91,8 +91,9 @@ pub fn questions(write: &pb::Write) -> Vec<pb::AllowLock> {
     dates.into_iter().map(|(directory, until)| pb::AllowLock { directory, until, search: 0 }).collect()
 }
 
-/// Checks that the registry may be asked on behalf of a user with grants. The check must come first, because
-/// the registry's answer locks the cluster even if the operation is refused later.
+/// Checks that a user with grants may ask the registry to allow an object lock. The check must come first,
+/// because once the registry has allowed a lock, it treats the cluster as having locked objects even if the
+/// operation is refused later.
 ///
 /// # Errors
 /// Fails if the user is not a writer of the directory, or the state cannot be read.
@@ -116,7 +117,8 @@ pub fn refuse(command: &mut pb::ShardCommand, refused: &BTreeMap<u64, pb::Error>
     }
 }
 
-/// Returns the names that an operation removes from their inodes. The targets are not filled in yet.
+/// Returns the names that an operation renames or removes, as queries for the registry. The target inodes are
+/// not filled in yet.
 pub fn renames(op: &pb::WriteOp) -> Vec<pb::AllowMove> {
     let leaves = |directory, name: &Bytes, new_name: &Bytes| pb::AllowMove {
         directory,
@@ -181,8 +183,8 @@ pub fn refuse_renames(command: &mut pb::ShardCommand, refused: &RefusedRenames) 
     }
 }
 
-/// Sets the date against which a command checks lock expiry, if the level guarantees that all replicas use
-/// it.
+/// Sets the date against which a command checks the expiry of object locks, if the feature level guarantees
+/// that all replicas use that date.
 ///
 /// # Errors
 /// Fails if the state cannot be read.

@@ -80,8 +80,8 @@ pub(crate) fn at(
     Ok(attributes)
 }
 
-/// Returns the attributes of an inode before `changes`, which must be all of its A rows. Returns `None` if
-/// the inode was purged.
+/// Returns the attributes of an inode before `changes`, which must be all of its attribute history (A) rows.
+/// Returns `None` if the inode was purged.
 fn before_changes(
     view: &dyn Table,
     inode: InodeId,

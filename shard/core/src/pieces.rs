@@ -2,8 +2,8 @@
 //! (LN-1, LN-3).
 //!
 //! A piece refers to bytes, never to blocks. Every block therefore still belongs to exactly one file, and a
-//! lender can be repaired and restriped without involving its borrowers. [`crate::loans`] keeps the lenders
-//! from being purged.
+//! source file (lender) can be repaired and restriped without involving the files that share its data.
+//! [`crate::loans`] prevents source files from being purged.
 
 use std::collections::BTreeMap;
 
@@ -18,26 +18,26 @@ use crate::read::{file_row, page_limit};
 use crate::schema::{self, Key, ShardTable};
 use crate::{loans, span};
 
-/// Number of pieces in each of a file's rows except the last. Such a row is about 4 KB.
+/// Number of shared ranges (pieces) in each of a file's rows except the last. A full row is about 4 KB.
 const ROW_PIECES: usize = 128;
-/// Maximum number of piece rows per file.
+/// Maximum number of rows of shared ranges (pieces) per file.
 pub(crate) const ROWS_MAX: usize = PIECES_MAX / ROW_PIECES;
-/// Number of pieces returned along with the attributes of a file.
+/// Number of shared ranges (pieces) returned along with the attributes of a file.
 const FIRST_PIECES: usize = 1024;
 
-/// Pieces that have been validated but not written yet.
+/// Shared ranges (pieces) that have been validated but not written yet.
 #[derive(Default)]
 pub(crate) struct AcceptedPieces<'a> {
     /// The offset of the first piece.
     offset: u64,
     pieces: &'a [pb::Piece],
-    /// The lenders on this shard.
+    /// The source files of the shared ranges that are on this shard.
     lenders: Vec<InodeId>,
 }
 
 impl ApplyContext<'_, '_> {
-    /// Validates pieces that are being appended to a file whose spans have `own_size` bytes, and adds them to
-    /// the sums and lenders in `row`.
+    /// Validates shared ranges (pieces) that are being appended to a file whose spans have `own_size` bytes,
+    /// and updates the size, CRC and source files in `row`.
     pub fn accept_pieces<'a>(
         &self,
         file: InodeId,
@@ -77,8 +77,8 @@ impl ApplyContext<'_, '_> {
         Ok(AcceptedPieces { offset, pieces: &new.pieces, lenders })
     }
 
-    /// Records the files that the pieces refer to in `row`, and returns their sizes. Refuses a lender that
-    /// has no loan and cannot get one on this shard.
+    /// Records the source files of the new shared ranges in `row`, and returns their sizes. Refuses a source
+    /// file that has no reference (loan) protecting it and cannot get one on this shard.
     fn accept_lenders(
         &self,
         file: InodeId,
@@ -112,14 +112,14 @@ impl ApplyContext<'_, '_> {
         Ok(sizes)
     }
 
-    /// Writes the pieces, and their loans within this shard.
+    /// Writes the shared ranges, and the references (loans) to their source files on this shard.
     pub fn add_pieces(&mut self, file: InodeId, new: &AcceptedPieces<'_>) -> Result<(), TableError> {
         for &lender in &new.lenders {
             self.put(schema::loan_key(lender, file), &pb::LoanRow {})?;
         }
         let mut all = pb::PiecesRow::default();
-        // Fill up the last row, so that a file has at most `ROWS_MAX` rows regardless of how its pieces
-        // arrived.
+        // Fill up the last row, so that a file has at most `ROWS_MAX` rows regardless of how its shared
+        // ranges were batched.
         if let Some(last) = new.offset.checked_sub(1) {
             let key = schema::pieces_key(file, last);
             all = schema::get(&*self.tx, &key)?.unwrap_or(pb::PiecesRow { offset: new.offset, ..all });
@@ -135,8 +135,8 @@ impl ApplyContext<'_, '_> {
         Ok(())
     }
 
-    /// Makes the pieces of `written`, if it has any, the contents of the file that is published under this
-    /// name. On entry, `row` holds the sums of the file's spans.
+    /// Makes the shared ranges of `written`, if it has any, the contents of the file that is published under
+    /// this name. The caller must have set the size and CRC of the file's spans in `row`.
     pub fn publish_pieces(
         &mut self,
         file: InodeId,
@@ -146,8 +146,8 @@ impl ApplyContext<'_, '_> {
     ) -> Result<(), TableError> {
         row.hole_bytes = written.hole_bytes;
         let Some(sums) = written.composition else { return Ok(()) };
-        // The writer's count may be too high, and `tar --sparse` does not read a file that seems to have no
-        // data.
+        // Cap the writer's count of hole bytes, which may be too high. `tar --sparse` does not read a file
+        // that seems to have no data.
         let may_have_data = row.size > 0 || !written.lenders.is_empty();
         row.hole_bytes = row.hole_bytes.min(sums.size.saturating_sub(may_have_data.into()));
         row.composition =
@@ -160,8 +160,8 @@ impl ApplyContext<'_, '_> {
         Ok(())
     }
 
-    /// Deletes a file's mark and up to `rows` rows of its pieces, and returns the number of rows deleted.
-    /// Unsets `composition` if no piece is left.
+    /// Removes a file from the janitor's work list, and deletes up to `rows` rows of its shared ranges.
+    /// Returns the number of rows deleted. Unsets `composition` if no shared range is left.
     pub fn drop_pieces(
         &mut self,
         file: InodeId,
@@ -180,7 +180,8 @@ impl ApplyContext<'_, '_> {
     }
 }
 
-/// Validates a piece whose source has `source_size` bytes. The error says what is wrong with the piece.
+/// Validates a shared range (piece) whose source has `source_size` bytes. The error says what is wrong with
+/// the range.
 pub(crate) fn validate(piece: &pb::Piece, source_size: u64) -> Result<(), &'static str> {
     let is_within = piece.source_offset.checked_add(piece.size).is_some_and(|end| end <= source_size);
     if piece.size == 0 {
@@ -196,7 +197,7 @@ pub(crate) fn validate(piece: &pb::Piece, source_size: u64) -> Result<(), &'stat
     }
 }
 
-/// Adds the next piece to the sums of a file.
+/// Adds the next shared range to a file's running range count, size and CRC.
 pub(crate) fn add(sums: &mut pb::Composition, piece: &pb::Piece) {
     sums.pieces += 1;
     sums.size = sums.size.saturating_add(piece.size);
@@ -226,14 +227,14 @@ pub(crate) fn get(
     Ok(pb::GetPiecesReply { composition, ..page(view, file, op.offset, page_limit(op.limit))? })
 }
 
-/// Returns the sums and the first pieces of a file, without spans.
+/// Returns a file's `Composition` and its first shared ranges, without spans.
 pub(crate) fn first(view: &dyn Table, file: InodeId) -> Result<pb::Composed, TableError> {
     let row: Option<pb::FileRow> = schema::get(view, &schema::file_key(file))?;
     let pieces = page(view, file, 0, FIRST_PIECES)?.pieces;
     Ok(pb::Composed { composition: row.and_then(|row| row.composition), pieces, ..Default::default() })
 }
 
-/// Returns a page of pieces, starting with the one that contains `offset`.
+/// Returns a page of a file's shared ranges, starting with the one that contains `offset`.
 fn page(
     view: &dyn Table,
     file: InodeId,

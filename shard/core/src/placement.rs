@@ -1,14 +1,14 @@
 //! Chooses the block services for the blocks of a span.
 //!
 //! The rules, in order of priority:
-//! 1. Every block goes to a different service (SH-19), and every block of a fitted span to a different drive
-//!    (SH-32).
-//! 2. A failure domain gets the blocks of a new fitted span that are due to it, because its capacity would
-//!    otherwise go unused.
+//! 1. Every block goes to a different service (SH-19). If the span's layout is automatically chosen (fitted),
+//!    every block also goes to a different drive (SH-32).
+//! 2. A failure domain gets as many blocks of a new fitted span as it needs so that its capacity does not go
+//!    unused. These blocks are *due* to the domain.
 //! 3. Failure domains are used evenly: no domain gets a second block of the span while another domain that
 //!    could take it has fewer. If a domain does get a second block, the writer is told that the span is
 //!    under-spread. After domains, drives are used evenly.
-//! 4. Drives that are due come before the others.
+//! 4. Drives to which a block is due come before the others.
 //! 5. Services keep a reserve free as long as equally suitable services have free space. In addition, each
 //!    block service has a reserve of its own that is never used (BL-10).
 //! 6. Ties are broken randomly, weighted by free space, so that disks become equally full. No disk is more
@@ -44,19 +44,19 @@ pub(crate) struct PlacementRequest<'a> {
     pub holding: &'a [u64],
     /// Services not to use.
     pub avoid: &'a [u64],
-    /// See `NewBlocks`.
+    /// The disk of each block that the writer is currently sending. See `NewBlocks`.
     pub busy: &'a [u64],
     /// If not empty, only these services may be chosen.
     pub only: &'a [u64],
     /// Maximum number of the span's blocks in one failure domain.
     pub per_domain: usize,
     pub is_fitted: bool,
-    /// Slow services are not used.
+    /// Whether to exclude slow services.
     pub spares_slow: bool,
 }
 
 impl PlacementRequest<'_> {
-    /// Creates a request for all blocks of an exact span.
+    /// Creates a request for all blocks of a span whose layout is fixed rather than automatically chosen.
     pub fn new(storage_class: u32, blocks: usize, block_size: u64) -> PlacementRequest<'static> {
         PlacementRequest {
             pool: DiskPool::Class(storage_class),
@@ -100,7 +100,7 @@ impl PlacementRequest<'_> {
 pub(crate) struct Placement {
     /// One service per block.
     pub services: Vec<u64>,
-    /// Blocks of the span share a failure domain.
+    /// Whether several blocks of the span share a failure domain.
     pub under_spread: bool,
 }
 
@@ -176,8 +176,8 @@ pub(crate) fn shortage(cluster: &Cluster, wanted: &PlacementRequest<'_>, layout:
     let (disks, take) = if needed == 1 { ("disk", "that takes") } else { ("disks", "that take") };
     let there_are =
         |count: usize| if count == 1 { "there is 1".to_owned() } else { format!("there are {count}") };
-    // A writer avoids a disk that has refused its block, but the map may still show a little more free space
-    // on that disk.
+    // Allow a margin. A writer avoids a disk that has refused its block as full, but the cluster map may
+    // still show a little free space on that disk.
     let is_full = |service: &Candidate| {
         !wanted.holding.contains(&service.id.0) && service.available_bytes < 2 * wanted.block_size
     };

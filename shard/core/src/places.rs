@@ -26,8 +26,8 @@ pub(crate) fn get(
         let directory = local_directory(shard, directory)?;
         let row: Option<pb::DirectoryRow> = schema::get(view, &schema::directory_key(directory))?;
         let Some(mut place) = row.map(|row| of(directory, row)) else { continue };
-        // A 0.3.0 janitor does not know about versions. It would try to collect them, and would forget the
-        // former parents that retain them.
+        // Tell a 0.3.0 janitor to keep everything, because it does not know about S3 versions. It would try
+        // to collect them, and would forget the former parents that retain them.
         place.keeps_all |= place.retention.as_ref().is_some_and(|own| own.versioning.is_some());
         reply.directories.push(place);
     }
@@ -35,7 +35,7 @@ pub(crate) fn get(
 }
 
 impl ApplyContext<'_, '_> {
-    /// Updates the P row of a directory to match its current policies (SH-24).
+    /// Updates a directory's row in the policy index (the P table) to match its current policies (SH-24).
     pub fn note_policies(&mut self, directory: InodeId, row: &pb::DirectoryRow) -> Result<(), TableError> {
         match row.policies {
             _ if self.meta().level < LEVEL_PLACEHOLDERS => Ok(()),
@@ -81,14 +81,15 @@ pub(crate) fn list_policies(
 
 fn of(directory: InodeId, row: pb::DirectoryRow) -> pb::DirectoryPlaces {
     if directory.is_anchor() {
-        // An anchor has no parent. If it has no links, nothing retains its versions.
+        // The hidden directory of a hard-linked file (anchor) has no parent. If it has no links, no policy
+        // retains its versions.
         let kept = Some(pb::Kept { keep_ns: Some(0), ..Default::default() });
         let retention = (row.links == 0).then(|| pb::Retention { kept, ..Default::default() });
         return pb::DirectoryPlaces { directory: directory.0, retention, ..Default::default() };
     }
     let mut own = row.policies.unwrap_or_default();
     if retention::is_scratch(&own) {
-        // The parts of an upload are not versions.
+        // Do not retain replaced parts of a multipart upload, because they are not object versions.
         own.retention.get_or_insert_default().kept.get_or_insert_default().noncurrent_ns = Some(0);
     }
     pb::DirectoryPlaces {

@@ -45,7 +45,7 @@ pub fn prepare<T: Table + ?Sized>(
     if write.encoded_len() > MESSAGE_BYTES_MAX {
         return Err(ShardError::TooLarge.with("write request"));
     }
-    // Each held file changes a row, so it counts like an operation.
+    // Each file in a keep-alive request changes a row, so it counts as one operation against the batch limit.
     let held: usize = write.ops.iter().map(held_files).sum();
     if held > BATCH_OPS_MAX {
         return Err(ShardError::Malformed.with(format_args!("{held} files to hold at once")));
@@ -71,7 +71,8 @@ pub fn prepare<T: Table + ?Sized>(
         return Err(ShardError::TooLarge.with(format_args!("{shared} pieces and loans at once")));
     }
     let meta = read_meta(view).map_err(|error| ShardError::Internal.with(error))?;
-    // Replicas of 0.2.0 would ignore the queue.
+    // Accept a write delegation's queue only at a feature level that supports it, because 0.2.0 replicas
+    // would ignore the `queue` field.
     let fits = |queue: &pb::Queue| queue.ops.len() == write.ops.len() && meta.level >= LEVEL_PLACEHOLDERS;
     if !write.queue.as_ref().is_none_or(fits) {
         return Err(ShardError::Malformed.with("queue"));
@@ -84,7 +85,8 @@ pub fn prepare<T: Table + ?Sized>(
     if let Some(first) = ops.first_mut() {
         first.unchanged = write.unchanged.filter(|_| meta.level >= LEVEL_0_4_0);
     }
-    // A shard that learned of a disk only after it had blocks there would have to count all its spans again.
+    // Log new failure domains together with the placement. A shard that learned a disk's domain only after it
+    // had blocks there would have to count all its spans again.
     if let Some(placing) = ops.iter_mut().find(|op| !op.block_services.is_empty()) {
         placing.domains = shapes::new_domains(&meta, cluster);
     }
@@ -121,7 +123,7 @@ fn directories_made(op: &pb::WriteOp) -> usize {
     }
 }
 
-/// Returns the grounds on which the collector removes something, if the operation has any.
+/// Returns the garbage collector's removal parameters, if the operation carries any.
 fn removal_of(op: &mut Op) -> Option<&mut pb::Removal> {
     match op {
         Op::Collect(op) => op.removal.as_mut(),
@@ -131,7 +133,7 @@ fn removal_of(op: &mut Op) -> Option<&mut pb::Removal> {
     }
 }
 
-/// Whether the writer has sent a span before.
+/// Whether the writer is sending this span for the first time.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum SpanAttempt {
     First,
@@ -144,7 +146,7 @@ struct Preparation<'a> {
     now: Time,
     entropy: &'a mut dyn FnMut() -> u64,
     cluster: &'a Cluster,
-    /// The group's level.
+    /// The shard's feature level.
     level: u32,
 }
 
@@ -246,13 +248,15 @@ impl Preparation<'_> {
         if let Some(mut limits) = blocks.fitting {
             let hardware = &self.cluster.hardware;
             if spills {
-                // A bucket is safer than less parity.
+                // Require the full target parity, because spilling to a bucket is safer than writing to disks
+                // with less parity.
                 limits.parity_min =
                     limits.parity_min.max(hardware.goal(DiskPool::of(limits.fit(), storage_class)).parity);
             }
             let request = fitting::request(new.size, new.crc, storage_class, limits)?;
             let mut request = FitRequest { avoid: &avoid, keeps_reserve: spills, ..request };
-            // The avoided disks failed for an earlier span, and may have recovered since.
+            // If no layout fits without the avoided disks, use them after all. They failed for an earlier
+            // span, and may have recovered since.
             if attempt == SpanAttempt::First
                 && !avoid.is_empty()
                 && !spills
@@ -341,8 +345,8 @@ impl Preparation<'_> {
             holding: &meant.kept(),
             avoid: &elsewhere,
             only: &only,
-            // An optional move must not put a block in a domain with more of the span's blocks than it had
-            // before.
+            // An optional move must not put a block in a failure domain where it would be with more of the
+            // span's blocks than in its current domain.
             per_domain: if only.is_empty() { usize::MAX } else { self.least_shared(&meant) },
             ..PlacementRequest::new(
                 class,
@@ -359,7 +363,8 @@ impl Preparation<'_> {
             placed.or_else(|_| self.services(&anywhere.beside(cluster, class, blocks), &layout, chosen));
         let is_fitted = blocks.fit() != pb::Fit::Exact;
         if placed.is_err() && is_fitted && self.view.get(&schema::file_key(meant.file))?.is_none() {
-            // Only a published file can get a narrower layout instead.
+            // Relax the placement constraints for an unfinished file, because only a published file can
+            // switch to a narrower layout instead.
             return Ok(self.services(&anywhere, &layout, chosen)?);
         }
         Ok(placed?)
@@ -380,7 +385,8 @@ impl Preparation<'_> {
         let proofs = std::mem::take(&mut op.proofs);
         let row = self.eden(op.eden, op.cookie)?;
         let blocks = row.replacement.and(row.pending).and_then(|pending| pending.blocks);
-        // An eden file without copies is reported when the command is applied.
+        // If the unfinished file has no replacement blocks, the error is reported when the command is
+        // applied.
         let Some(blocks) = blocks else { return Ok(()) };
         Ok(self.prove(&blocks, &proofs, &[], chosen)?)
     }
@@ -453,7 +459,8 @@ impl Preparation<'_> {
         Ok(())
     }
 
-    /// Like [`crate::context::Context::eden`], but on the leader's view.
+    /// Loads the row of an unfinished file, like [`crate::context::Context::eden`], but from the leader's
+    /// view.
     fn eden(&self, file: u64, cookie: u64) -> Result<pb::EdenRow, OpError> {
         of_writer(self.view, local(self.shard, file)?, cookie, self.now)
     }

@@ -55,17 +55,17 @@ impl ApplyContext<'_, '_> {
         })
     }
 
-    /// Returns whether a new file is a placeholder with contents (SH-23). A scratch file that replaces an
-    /// ordinary file is a normal version instead.
+    /// Returns whether a new file is a scratch file, that is, a placeholder with contents (SH-23). A scratch
+    /// file that replaces an ordinary file is a normal version instead.
     pub fn is_scratch(&self, more: Option<&pb::MoreAttributes>, replaced: Option<&pb::EdgeRow>) -> bool {
         more.is_some_and(|more| more.scratch)
             && self.meta().level >= LEVEL_0_4_0
             && replaced.is_none_or(|replaced| replaced.placeholder)
     }
 
-    /// Records that the file of `row` only appends to `before`, so it inherits that file's `grows_from`. Only
-    /// one file can do so, even after an undelete. If two files have the same `grows_from`, the shorter one
-    /// is therefore a prefix of the other.
+    /// Records that the file of `row` is `before` with data appended, so it inherits that file's
+    /// `grows_from`. Only one file can inherit it from `before`, even after an undelete. If two files have
+    /// the same `grows_from`, the shorter one is therefore a prefix of the other.
     pub fn grow(&mut self, before: InodeId, row: &mut pb::FileRow) -> Result<(), TableError> {
         let key = schema::file_key(before);
         let old: Option<pb::FileRow> = schema::get(&*self.tx, &key)?;
@@ -76,7 +76,8 @@ impl ApplyContext<'_, '_> {
         self.put(key, &pb::FileRow { continued: true, ..old })
     }
 
-    /// Returns the lineage of `file`, which continues the regular file that it replaces, if there is one.
+    /// Returns the identity, birth time and anchor of `file`. It inherits them from the regular file that it
+    /// replaces, if there is one.
     fn line(&self, file: InodeId, replaced: Option<&pb::EdgeRow>) -> Result<FileLineage, TableError> {
         let before =
             replaced.map(|edge| InodeId(edge.target)).filter(|before| before.is_file() && !before.is_link());

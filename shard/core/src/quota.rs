@@ -1,9 +1,9 @@
 //! Enforces quotas for all writers (QU-1 to QU-5, ADR 0076).
 //!
 //! Before the leader logs a write, `growth` determines what each operation adds under which quotas, and the
-//! [`Spender`] pays for it with credit from the registry. If the leader lacks something for this, its I/O
-//! shell fetches it and retries. Replicas know nothing about credit. They only verify the leader's
-//! assumptions, because other writes may have been ahead in the log.
+//! [`Spender`] pays for that growth with quota credit from the registry. If the leader lacks credit or
+//! information, its I/O shell fetches what is missing and retries. Replicas know nothing about credit. They
+//! only verify the leader's assumptions, because other writes may precede this one in the log.
 
 mod growth;
 mod spender;
@@ -24,7 +24,7 @@ pub enum MissingQuotaInput {
     Places(Vec<InodeId>),
     /// The sizes of these files of other shards, for [`Purse::measured`].
     Sizes(Vec<InodeId>),
-    /// Credit, to be passed to [`Spender::answered`].
+    /// Quota credit, to be passed to [`Spender::answered`].
     Credit(Vec<pb::WantedCredit>),
 }
 
@@ -75,7 +75,8 @@ fn too_little_parity(parity_min: u32) -> pb::Error {
 }
 
 impl ApplyContext<'_, '_> {
-    /// Refuses an operation that would add more than its leader has charged, or that has too little parity.
+    /// Refuses an operation that would add more than the leader has charged against the quotas, or that has
+    /// less parity than a quota requires.
     pub fn check_quotas(&self, op: &Op, chosen: &pb::ChosenOp) -> Result<(), OpError> {
         if let Some(assumed) = &chosen.assumed
             && !self.still_holds(assumed)?

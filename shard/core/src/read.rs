@@ -19,10 +19,10 @@ use crate::{check, links, past, pieces};
 pub(crate) const PAGE_BYTES: usize = MESSAGE_BYTES_MAX / 2;
 /// Size limit for the spans returned along with a file's attributes. The first span is always included.
 const FIRST_SPANS_BYTES: usize = 256 << 10;
-/// The most files that expire in one command.
+/// Maximum number of unfinished files that one command expires.
 const EXPIRE_PER_COMMAND: u32 = 256;
 
-/// Calls the function of a read with the arguments that the table names.
+/// Calls a read's handler with the arguments that the table of operations lists for it.
 macro_rules! answer {
     ($module:ident $function:ident (shard, view, op) $shard:ident $view:ident $op:ident) => {
         crate::$module::$function($shard, $view, $op)
@@ -130,7 +130,7 @@ pub(crate) fn attributes(
     now.map_or(Ok(None), |now| links::attributes(view, past::at(view, now, at)?, at))
 }
 
-/// Returns the attributes stored in the inode's own row. `at` is passed to [`of_directory`].
+/// Returns the attributes stored in the inode's own row. `at` is only passed on to [`of_directory`].
 pub(crate) fn stored(
     view: &dyn Table,
     inode: InodeId,
@@ -230,7 +230,7 @@ pub(crate) fn is_gone(view: &dyn Table, inode: InodeId) -> Result<bool, TableErr
     Ok(inode.kind().is_some_and(|kind| inode.counter() < *next_inode(&mut meta, kind)))
 }
 
-/// Builds the error for a read of an instant before `oldest`.
+/// Builds the error for a read of history before `oldest`, the earliest instant that is still retained.
 pub(crate) fn not_kept(what: impl std::fmt::Display, oldest: Time) -> pb::Error {
     let since = std::time::Duration::from_nanos(oldest.0);
     let what = format_args!("{what} can be read as of {:.3} s after 1970", since.as_secs_f64());
@@ -294,8 +294,8 @@ fn open(view: &dyn Table, inode: InodeId) -> Result<pb::Opened, TableError> {
     Ok(pb::Opened { attributes: Some(attributes), ..contents })
 }
 
-/// Returns the first spans and pieces of an inode. They are only a prefetch sent along with its attributes,
-/// so the spans are limited to [`FIRST_SPANS_BYTES`].
+/// Returns the first spans and shared ranges of an inode. They are only a prefetch sent along with its
+/// attributes, so the spans are limited to [`FIRST_SPANS_BYTES`].
 pub(crate) fn first_contents(
     view: &dyn Table,
     attributes: &pb::Attributes,

@@ -1,16 +1,16 @@
-//! Read access control for callers with grants (AR-2, ADR 0055). The current area lists decide, regardless of
-//! the instant that is read.
+//! Read access control for callers with grants (AR-2, ADR 0055). An inode's current list of access areas
+//! decides, regardless of the instant that is read.
 //!
-//! A forbidden read of a single inode is refused before it runs. Other reads run, and everything foreign is
-//! then removed from their replies.
+//! A forbidden read of a single inode is refused before it runs. Other reads run, and everything outside the
+//! caller's areas (foreign) is then removed from their replies.
 //!
-//! The ancestors of a caller's areas are its [`ways`]. They show their policies, their quota usage, and the
-//! names that lead to the areas. A walk that leaves them gets the same refusal whether or not the name exists
-//! (AR-3). Any other directory, accessed by id, shows only its parents and its storage policies, which the
-//! writer of a hard link needs (JA-14).
+//! The ancestor directories of a caller's areas are its [`ways`]. They show their policies, their quota
+//! usage, and the names that lead to the areas. A path walk that leaves them gets the same refusal whether or
+//! not the name exists (AR-3). Any other directory, accessed by id, shows only its parents and its storage
+//! policies, which the writer of a hard link needs (JA-14).
 //!
-//! A pass issued below level 4 has no ways. Its user can walk through all directories, as if they had mode
-//! 0711.
+//! An access token issued below feature level 4 lists no ancestors. Its user can walk through all
+//! directories, as if they had mode 0711.
 
 use eggs_machine::{ByRef, Table, TableError};
 use eggs_proto::access::Role;
@@ -25,13 +25,13 @@ use crate::{areas, schema};
 
 mod ways;
 
-/// The mode that foreign directories show.
+/// The mode reported for directories outside the caller's access areas.
 const WALK_ONLY: u32 = 0o711;
-/// The mode that directories on the caller's ways show.
+/// The mode reported for the ancestor directories of the caller's access areas.
 const READ_ONLY: u32 = 0o555;
 
-/// Answers a read of `shard` with `read`, as far as `reach` allows. `views` provides the shards that `read`
-/// uses.
+/// Answers a read of `shard` by calling `read`, restricted to what the caller's grants (`reach`) allow.
+/// `views` provides the shards that `read` uses.
 ///
 /// # Errors
 /// Fails only if the state cannot be read. All other errors are returned as replies.
@@ -121,7 +121,8 @@ impl<'a, T: Table + ?Sized + 'a> ReadAccessFilter<'a, '_, T> {
             Op::TestLock(op) => {
                 self.refuse_if(!rights.has_identity(view, op.lock.unwrap_or_default().identity)?)
             }
-            // `StatEden` needs the cookie, and `GetPlaces` shows what `Stat` does.
+            // No check is needed here: `StatEden` requires the writer's cookie, and `GetPlaces` reveals no
+            // more than `Stat`.
             Op::StatEden(_) | Op::GetPlaces(_) => Ok(()),
             Op::Walk(_) | Op::Stat(_) | Op::OpenMany(_) | Op::GetTotals(_) | Op::ListUntold(_) => Ok(()),
             // Refuse by default, so that a new operation is denied until it is listed here.
@@ -197,8 +198,9 @@ impl<'a, T: Table + ?Sized + 'a> ReadAccessFilter<'a, '_, T> {
         self.attributes(&mut walk.attributes)
     }
 
-    /// Returns whether a walk that ends at a directory passed a name that must be hidden from the caller. A
-    /// walk that ends inside an area never counts, even if an ancestor was moved after the pass was issued.
+    /// Returns whether a path walk that ends at a directory traversed a name that must be hidden from the
+    /// caller. Always false if the walk ends inside one of the caller's access areas, even if an ancestor was
+    /// moved after the access token was issued.
     fn leaves_ways(&self, op: &pb::Walk, walk: &pb::WalkReply) -> Result<bool, TableError> {
         if self.is_own(walk.inode)? {
             return Ok(false);
@@ -232,7 +234,8 @@ impl<'a, T: Table + ?Sized + 'a> ReadAccessFilter<'a, '_, T> {
         self.refuse_if(!InodeId(inode).is_directory())
     }
 
-    /// Filters an opened inode. A ticket for a foreign lender reveals only its contents.
+    /// Filters the reply for an opened inode. If the inode is outside the caller's access areas, a ticket for
+    /// it as a source of shared data reveals only its contents.
     fn opened(&self, opened: &mut pb::Opened) {
         let Some(foreign) = opened.attributes.take_if(|found| !self.rights.covers(&found.areas)) else {
             return;
@@ -245,8 +248,8 @@ impl<'a, T: Table + ?Sized + 'a> ReadAccessFilter<'a, '_, T> {
         }
     }
 
-    /// Removes foreign details from entries. Before the directory was marked, inodes could move between it
-    /// and foreign directories.
+    /// Removes details about inodes outside the caller's access areas from entries. Before the directory was
+    /// marked as part of an area, inodes could move between it and outside directories.
     fn entries(&self, directory: u64, entries: &mut [pb::Entry]) -> Result<(), TableError> {
         let row: Option<pb::DirectoryRow> =
             schema::get(self.view, &schema::directory_key(InodeId(directory)))?;
@@ -273,7 +276,8 @@ fn of_storage(all: pb::Policies) -> pb::Policies {
     pb::Policies { span: all.span, block: all.block, stripe: all.stripe, retention, ..Default::default() }
 }
 
-/// Reduces the report of a foreign directory to what writers below it must know.
+/// Reduces the totals report of a directory outside the caller's access areas to the quota information that
+/// writers below it need.
 fn of_quota(report: pb::TotalsReport) -> Option<pb::TotalsReport> {
     let pb::Totals { files, symlinks, directories, bytes, .. } = report.totals.unwrap_or_default();
     let totals = Some(pb::Totals { files, symlinks, directories, bytes, ..Default::default() });

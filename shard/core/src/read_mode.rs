@@ -1,9 +1,9 @@
 //! Decides which replica's state a host uses to answer a read, and what must happen first.
 //!
-//! The present is read from shards that this host leads, and consensus confirms that it still does (CO-7).
-//! History is read from any replica, but only once it can no longer change (SH-12), which is when the shard's
-//! own clock has passed the instant. [`look_back`] says what to do until then. The I/O shell does that and
-//! calls it again.
+//! Current state is read from shards that this host leads, and consensus confirms that it is still the leader
+//! (CO-7). History is read from any replica, but only once it can no longer change (SH-12), which is when the
+//! shard's own clock has passed the requested instant. [`look_back`] returns the action to take until then.
+//! The I/O shell performs that action and calls the function again.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -26,7 +26,8 @@ use crate::{departed, read_access};
 #[derive(Debug, Clone, PartialEq)]
 pub enum Next {
     Answer(Box<Reply>),
-    /// Refuse the read and name the leader, because only the leader can settle the shard.
+    /// Refuse the read and name the leader, because only the leader can advance the shard's clock to the
+    /// requested instant.
     AskLeader,
     /// Wait until the instant has passed on this host. It may already have passed on another host's clock.
     Wait(Duration),
@@ -39,18 +40,18 @@ pub enum Next {
 /// Whether a read is about the present or the past, which decides how a host answers it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReadKind {
-    /// See [`look`].
+    /// A read of the current state. See [`look`].
     Present(Present),
-    /// See [`look_back`].
+    /// A historical read. See [`look_back`].
     Past,
 }
 
-/// How a host reads the present. The table in `eggs_proto` specifies this for each operation.
+/// How a host reads the current state. The table in `eggs_proto` specifies this for each operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Present {
     /// A possibly stale read that does not confirm leadership, so the shard need not wake up for it. This is
-    /// safe because garbage stays garbage (SH-17), and the collector rechecks a due directory before it
-    /// removes anything.
+    /// safe because garbage stays garbage (SH-17), and the garbage collector rechecks a directory that is due
+    /// for collection before it removes anything.
     Old,
     /// A read that takes microseconds, because it only looks up a few rows and lists nothing.
     Brief,
@@ -120,9 +121,9 @@ pub fn instant(op: &Op) -> Time {
     })
 }
 
-/// Answers a read of one shard, a walk that starts on that shard, or a query for what is due on all shards.
-/// `views` provides the shards that may be read here. Returns `None` if `shard` is not among them. `reach`
-/// limits a caller with grants.
+/// Answers a read of one shard, a path walk that starts on that shard, or a query for the directories on all
+/// shards that are due for garbage collection. `views` provides the shards that may be read here. Returns
+/// `None` if `shard` is not among them. `reach` limits a caller with grants.
 ///
 /// # Errors
 /// Fails only if the state cannot be read. All other errors are returned as replies.
@@ -182,7 +183,8 @@ pub fn look_back<'a, T: Table + ?Sized + 'a>(
     }
     let open = RefCell::new(BTreeSet::from([shard]));
     if let Op::Walk(op) = op {
-        // The walk's result may still change, but running it shows which other shards must be settled.
+        // The walk's result may still change, but running it shows which other shards must first advance
+        // their clocks to the requested instant.
         let view = |shard| {
             let view = led(shard)?;
             if !is_settled(&ByRef(view), at) {

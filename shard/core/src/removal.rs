@@ -1,9 +1,9 @@
-//! Permanently removes dead entries, and records the resulting gaps in history.
+//! Permanently removes deleted entries, and records the resulting gaps in history.
 //!
-//! A removal leaves instants at which something is missing. Usually these are the oldest instants, and the
-//! directory's `whole_since` is raised past them. If only one name loses an old version, its next version is
-//! marked instead (`thinned`), and the rest of the directory stays complete. The K table lists the snapshot
-//! instants at which nothing is missing despite the removals.
+//! A removal leaves instants at which a directory's history is incomplete. Usually these are the oldest
+//! instants, and the directory's `whole_since` is raised past them. If only one name loses an old version,
+//! its next version is marked instead (`thinned`), and the rest of the directory stays complete. The K table
+//! lists the snapshot instants at which nothing is missing despite the removals.
 
 use eggs_machine::table::after;
 use eggs_machine::{Table, TableError};
@@ -57,8 +57,9 @@ impl ApplyContext<'_, '_> {
         if !row.owned && crate::versions::has_left(row) && !removal.knows_moved_versions {
             return Ok(false);
         }
-        // The entry must have died a grace period before the snapshots were read. Then no newer snapshot can
-        // contain it, because snapshots are only taken of instants within the grace period.
+        // The entry must have been deleted at least a grace period before the list of snapshots was read.
+        // Then no newer snapshot can contain it, because snapshots are only taken of instants within the
+        // grace period.
         let read_at = removal.pins_read_at.min(self.time.0);
         if died_at.0.saturating_add(removal.grace_ns) > read_at {
             return Ok(false);
@@ -102,8 +103,8 @@ impl ApplyContext<'_, '_> {
         if !self.has_past() {
             return Ok(());
         }
-        // The entry was not visible at any instant, so no gap results. If it carries the mark for collected
-        // older versions, pass the mark on to the next version.
+        // The entry was not visible at any instant, so removing it leaves no gap in history. If it is flagged
+        // as having lost older versions (`thinned`), pass that flag on to the next version.
         if row.created_at == death.died_at.0 && (!row.thinned || self.thin(death)?) {
             return Ok(());
         }
@@ -112,7 +113,8 @@ impl ApplyContext<'_, '_> {
         self.note_missing(death, row.created_at, removal, ends_past)
     }
 
-    /// Marks the next version of the name as thinned. Returns false if there is no next version.
+    /// Flags the next version of the name as having lost older versions (`thinned`). Returns false if there
+    /// is no next version.
     fn thin(&mut self, death: DeadEdgeRef<'_>) -> Result<bool, TableError> {
         let end = schema::dead_name_end(death.directory, death.name);
         if let Some((key, value)) = self.tx.page(&after(&death.key()), &end, 1)?.into_iter().next() {
@@ -123,7 +125,8 @@ impl ApplyContext<'_, '_> {
             return Ok(true);
         }
         let key = schema::living_key(death.directory, death.name);
-        // A placeholder is not a version, and the mark would be lost when the placeholder is deleted.
+        // Do not flag a placeholder. It is not a version, and the `thinned` flag would be lost when it is
+        // deleted.
         let next: Option<pb::EdgeRow> = schema::get(&*self.tx, &key)?;
         let Some(next) = next.filter(|next| !next.placeholder) else { return Ok(false) };
         if !next.thinned {
@@ -133,8 +136,8 @@ impl ApplyContext<'_, '_> {
     }
 
     /// Records that an entry is missing from history. Snapshots at whose instants nothing is missing stay
-    /// readable, but other instants before the death may be incomplete. If `ends_past` is set, the directory
-    /// is complete only from the death on.
+    /// readable, but other instants before the entry's deletion may be incomplete. If `ends_past` is set, the
+    /// directory's history is complete only from that deletion on.
     fn note_missing(
         &mut self,
         death: DeadEdgeRef<'_>,
@@ -201,7 +204,7 @@ pub(crate) fn is_known(
     Ok(at.0 >= row.removed_until || is_kept(view, directory, at)?)
 }
 
-/// Returns whether `at` is the instant of a snapshot at which nothing is missing.
+/// Returns whether `at` is the instant of a snapshot for which the directory's history is still complete.
 fn is_kept(view: &dyn Table, directory: InodeId, at: Time) -> Result<bool, TableError> {
     let kept: Option<pb::KeptRow> = schema::get(view, &schema::kept_key(directory))?;
     Ok(kept.is_some_and(|kept| kept.instants.binary_search(&at.0).is_ok()))

@@ -1,9 +1,9 @@
-//! Reserved block placements ("places"): eden files whose blocks get ids and disks before their contents are
-//! known (SH-27, ADR 0064).
+//! Reserved block placements ("places"): unfinished (eden) files whose blocks get ids and disks before their
+//! contents are known (SH-27, ADR 0064).
 //!
 //! The placements are stored in the row's `garbage` until LinkEden turns them into a span. They are therefore
 //! erased if the file expires, whatever was written to them. Repairs and drains only look at spans and do not
-//! see them, so the leader checks the disks again when the file is linked.
+//! see reserved blocks, so the leader checks the disks again when the file is linked.
 
 use eggs_machine::Table;
 use eggs_proto::limits::{CLASS_CLOUD, DATA_BLOCKS_MAX, PARITY_BLOCKS_MAX, RESERVED_BLOCK_BYTES_MAX};
@@ -35,8 +35,8 @@ pub(crate) fn wanted(
     Ok(PlacementRequest::new(storage_class, (data + parity) as usize, RESERVED_BLOCK_BYTES_MAX.into()))
 }
 
-/// Refuses a reservation for a fitted span if another layout fits the drives now. The writer then learns the
-/// new layout in the usual way.
+/// Refuses a reservation for an automatically chosen (fitted) layout if a different layout would now be
+/// chosen for the drives. The writer then learns the new layout in the usual way.
 pub(crate) fn fitted(
     cluster: &Cluster,
     wanted: PlacementRequest<'static>,
@@ -91,8 +91,8 @@ pub(crate) fn reserve(
     Ok(context.keep_eden(file, &mut row, placed, choices)?)
 }
 
-/// Returns the row that a StartEden at `now` would have created if it had placed the span on the reserved
-/// blocks.
+/// Builds the row of an unfinished file whose only span is on the reserved blocks, as if it had been started
+/// at `now`.
 pub(crate) fn filled(
     (file, row): (InodeId, pb::EdenRow),
     contents: &pb::ReservedContents,

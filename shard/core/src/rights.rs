@@ -14,7 +14,7 @@ use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 use crate::context::{ApplyContext, OpError};
 use crate::{areas, schema};
 
-/// A caller's reach, and the role that it needs.
+/// A caller's access limits (`reach`), and the role that its operation requires.
 #[derive(Clone, Copy)]
 pub(crate) struct Rights<'a> {
     pub reach: &'a pb::Reach,
@@ -60,8 +60,8 @@ impl Rights<'_> {
             || self.covers(&areas::of(view, InodeId(identity))?.unwrap_or_default()))
     }
 
-    /// Checks that the caller may use a lease. The lease appears ended to everyone except the user who took
-    /// it. For that user, it ends when a grant that it has used ends (AR-4).
+    /// Checks that the caller may use a lease. To everyone except the user who acquired it, the lease appears
+    /// to have ended. For that user, the lease ends when a grant under which it was used ends (AR-4).
     pub fn check_lease(self, view: &dyn Table, lease: u64) -> Result<(), OpError> {
         let row: Option<pb::LeaseRow> = schema::get(view, &schema::lease_key(lease))?;
         let is_granted = |&area: &u64| granted(&self.reach.grants, &[area]) >= Role::Writer;
@@ -76,8 +76,8 @@ impl Rights<'_> {
     }
 }
 
-/// Returns the area of the grant under which the caller writes to `subject`, which is an inode on this shard
-/// or a file identity.
+/// Returns the access area of the grant under which the caller writes to `subject`, which is an inode on this
+/// shard or a file identity.
 pub(crate) fn area_of(view: &dyn Table, reach: &pb::Reach, subject: u64) -> Result<Option<u64>, TableError> {
     let ticket = reach.identities.binary_search(&subject).ok();
     let of_ticket = ticket.and_then(|at| reach.identity_areas.get(at)).copied().filter(|&area| area != 0);
@@ -86,7 +86,8 @@ pub(crate) fn area_of(view: &dyn Table, reach: &pb::Reach, subject: u64) -> Resu
 }
 
 impl ApplyContext<'_, '_> {
-    /// Refuses an operation that the caller may not perform, and strips the claims that it may not make.
+    /// Refuses an operation that the caller may not perform, and strips any file identity or shared-data
+    /// reference that the caller may not claim.
     pub fn check_reach(&self, reach: &pb::Reach, op: &mut Op) -> Result<(), OpError> {
         let rights = Rights { reach, role: op.needs().role };
         let view = &*self.tx;
@@ -112,7 +113,8 @@ impl ApplyContext<'_, '_> {
                 rights.check(view, &[op.directory])?;
                 crate::limited_purge::check(view, rights, op)
             }
-            // The history of `versions` determines which entries are versions, so changing it could end them.
+            // The history of the `versions` policy determines which entries are S3 versions, so rewriting
+            // that history could make existing versions disappear.
             Op::SetRetention(op) if !op.versioning_changes.is_empty() => Err(rights.refusal().into()),
             Op::SetRetention(op) => {
                 rights.check(view, &[op.directory])?;
@@ -142,7 +144,8 @@ impl ApplyContext<'_, '_> {
                 self.check_lenders(rights, op.pieces.as_ref())
             }
             Op::Lend(op) => {
-                // Drop the loans that the caller may not take, as if their lenders did not exist.
+                // Drop the requested references (loans) to source files that the caller may not read, as if
+                // those files did not exist.
                 for loan in std::mem::take(&mut op.loans) {
                     if rights.may_borrow(view, loan.lender)? {
                         op.loans.push(loan);
@@ -163,7 +166,8 @@ impl ApplyContext<'_, '_> {
                     Ok(())
                 }
             }
-            // These operations need a file's cookie or a lease's token, or refer to no inode.
+            // No check is needed: these operations require a file's cookie or a lease's token, or refer to no
+            // inode.
             Op::CertifyEarly(_)
             | Op::ReplaceBlocks(_)
             | Op::AbandonEden(_)
@@ -173,7 +177,8 @@ impl ApplyContext<'_, '_> {
             | Op::TakeReaderLease(_)
             | Op::EndReaderLease(_)
             | Op::TakeNumbers(_) => Ok(()),
-            // A quota must limit the admins of an area, too.
+            // Only cluster admins may set quotas, because a quota must also limit the admins of an access
+            // area.
             Op::SetQuota(_) => {
                 let message =
                     "permission denied: setting quotas needs the role admin in the whole cluster".to_owned();
@@ -206,8 +211,8 @@ impl ApplyContext<'_, '_> {
         Err(pb::Error { message, ..rights.refusal() }.into())
     }
 
-    /// Checks the destination of a publication. A version of a hard-linked file goes to its anchor, whichever
-    /// directory the request names.
+    /// Checks the caller's rights in the directory where a file is published. A new version of a hard-linked
+    /// file goes to that file's hidden directory (anchor), whichever directory the request names.
     fn check_destination(&self, rights: Rights<'_>, directory: u64, expected: u64) -> Result<(), OpError> {
         let anchor = if expected == 0 { None } else { self.anchored(InodeId(expected))? };
         let anchor = anchor.map_or(directory, |version| version.anchor);
@@ -215,8 +220,9 @@ impl ApplyContext<'_, '_> {
         [directory, anchor].into_iter().try_for_each(|anchor| self.check_named(rights, anchor))
     }
 
-    /// Strips an identity that the caller may not claim, because having another file's identity would give
-    /// the right to lock that file. A file that claims no identity continues the file that it replaces.
+    /// Strips a file identity that the caller may not claim, because having another file's identity would
+    /// give the right to lock that file. A file that claims no identity inherits the identity of the file
+    /// that it replaces.
     fn check_identity(
         &self,
         rights: Rights<'_>,
@@ -234,8 +240,8 @@ impl ApplyContext<'_, '_> {
         Ok(())
     }
 
-    /// Checks that the caller may read every lender, because a piece exposes the lender's contents to its
-    /// readers.
+    /// Checks that the caller may read every source file of the new shared ranges, because a shared range
+    /// exposes the source file's contents to its readers.
     fn check_lenders(&self, rights: Rights<'_>, new: Option<&pb::NewPieces>) -> Result<(), OpError> {
         for piece in new.iter().flat_map(|new| &new.pieces).filter(|piece| piece.lender != 0) {
             if !rights.may_borrow(&*self.tx, piece.lender)? {

@@ -99,7 +99,7 @@ macro_rules! steps {
 
 eggs_proto::shard_writes!(steps);
 
-/// `tag id`, the prefix of most keys.
+/// Builds the key prefix `tag id`, with which most keys begin.
 pub fn id_key(tag: u8, id: u64) -> Vec<u8> {
     [&[tag][..], &id.to_be_bytes()].concat()
 }
@@ -120,12 +120,14 @@ pub fn dead_key(directory: InodeId, name: &[u8], died_at: Time) -> Vec<u8> {
     [&[DEAD][..], &directory.0.to_be_bytes(), name, &[0], &died_at.0.to_be_bytes()].concat()
 }
 
-/// Returns a key after every death of `name` and before the deaths of the next name.
+/// Returns a key that sorts after all deleted entries of `name` and before the deleted entries of the next
+/// name.
 pub fn dead_name_end(directory: InodeId, name: &[u8]) -> Vec<u8> {
     [&[DEAD][..], &directory.0.to_be_bytes(), name, &[1]].concat()
 }
 
-/// A key of the `b` or the `d` table.
+/// Builds a key of the index of a directory's entries by creation time (the `b` table) or deletion time (the
+/// `d` table).
 pub fn timed_key(tag: u8, directory: InodeId, at: Time, name: &[u8]) -> Vec<u8> {
     [&two_ids(tag, directory.0, at.0)[..], name].concat()
 }
@@ -142,12 +144,12 @@ pub fn file_key(file: InodeId) -> Vec<u8> {
     id_key(FILE, file.0)
 }
 
-/// `last`: the offset of the span's last byte.
+/// Builds the key of a span. `last` is the offset of the span's last byte.
 pub fn span_key(file: InodeId, last: u64) -> Vec<u8> {
     two_ids(SPAN, file.0, last)
 }
 
-/// `last`: the offset of the last byte of the row's last piece.
+/// Builds the key of a row of shared ranges. `last` is the offset of the last byte of the row's last range.
 pub fn pieces_key(file: InodeId, last: u64) -> Vec<u8> {
     two_ids(PIECES, file.0, last)
 }
@@ -187,16 +189,16 @@ pub fn blocks_key(service: BlockServiceId, file: InodeId) -> Vec<u8> {
 /// The category by which spans are counted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Subject {
-    /// Spans with this shape. The key encoding is 0, class, data, parity, `in_domains`, 0, `on_disks`, 0,
-    /// with one byte per number. A shape with level 5 fields is prefixed with 2, `fit`, `is_small`,
-    /// `on_drives`.
+    /// Spans with this layout and spread (shape). The key encoding is 0, class, data, parity, `in_domains`,
+    /// 0, `on_disks`, 0, with one byte per number. A shape with fields of feature level 5 is prefixed with 2,
+    /// `fit`, `is_small`, `on_drives`.
     Shape(pb::Shape),
     /// Spans that would be lost with this failure domain. The key encoding is 1, followed by the domain.
     Domain(u64),
 }
 
 impl Subject {
-    /// Returns whether U rows list the files for this subject.
+    /// Returns whether the files with spans in this category are listed individually, in the U table.
     pub fn is_listed(&self) -> bool {
         !matches!(self, Subject::Shape(shape) if !shape.is_listed())
     }
@@ -260,7 +262,8 @@ pub fn listed_key(subject: &Subject, file: InodeId) -> Vec<u8> {
 
 pub const DOMAINS_KEY: &[u8] = &[DOMAINS];
 
-/// Returns the key of a G row. `at` is the visit time stored in the directory's row.
+/// Returns the key that schedules the garbage collector's visit to a directory (a G row). `at` is the visit
+/// time stored in the directory's row.
 pub fn visit_key(at: Time, directory: InodeId) -> Vec<u8> {
     two_ids(VISIT, at.0, directory.0)
 }
@@ -289,7 +292,7 @@ pub fn transaction_key(transaction: TransactionId, step: Step) -> Vec<u8> {
     [&[TRANSACTION][..], &transaction.0.to_be_bytes(), &[step as u8]].concat()
 }
 
-/// The locks of one kind on all versions of a file.
+/// Identifies the file locks of one kind, across all versions of a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LockedFile {
     pub identity: u64,
@@ -336,14 +339,14 @@ pub enum Key<'a> {
     File(InodeId),
     Span(InodeId, u64),
     Pieces(InodeId, u64),
-    /// Lender and borrower.
+    /// The source file (lender), and the file that shares its data (borrower).
     Loan(InodeId, InodeId),
     Mark(InodeId),
     Eden(InodeId),
     PastAttributes(InodeId, Time),
     Archived(InodeId, Time),
     ArchivedXattrs(InodeId, Time),
-    /// The time of the visit, and the key of the archived row.
+    /// The time of the garbage collector's visit, and the key of the archived attribute row.
     ArchiveVisit(Time, InodeId, Time),
     Blocks(BlockServiceId, InodeId),
     Count(Subject),
@@ -458,7 +461,7 @@ pub(crate) trait ShardTable: Table {
         Ok(!self.first_rows(tag, id, 1)?.is_empty())
     }
 
-    /// Calls `each` for the S rows of a file until it returns false.
+    /// Calls `each` for the span rows of a file until it returns false.
     fn scan_spans(
         &self,
         file: InodeId,

@@ -19,7 +19,7 @@ use crate::context::{ApplyContext, OpError, read_meta};
 use crate::read::page_limit;
 use crate::schema::{self, Key, ShardTable, Subject};
 
-/// [`pb::ShardMetaRow::counted_until`] once the spans of all files are counted.
+/// The value of [`pb::ShardMetaRow::counted_until`] once the spans of all files are counted.
 pub(crate) const ALL: u64 = u64::MAX;
 
 /// Span counts, or changes to span counts.
@@ -44,8 +44,8 @@ impl SpanCountDeltas {
     }
 }
 
-/// Returns whether counting has reached an inode. If so, the N and U rows include it if it is a file that is
-/// not garbage, and the P rows cover it if it is a directory.
+/// Returns whether the span count has reached an inode. If so, a file that is not garbage is included in the
+/// span counts (N and U rows), and a directory is covered by the policy index (P rows).
 pub(crate) fn is_counted(meta: &pb::ShardMetaRow, file: InodeId) -> bool {
     meta.counted_until.is_some_and(|until| file.0 <= until)
 }
@@ -120,8 +120,9 @@ impl ApplyContext<'_, '_> {
         Ok(schema::get(&*self.tx, schema::DOMAINS_KEY)?.unwrap_or_default())
     }
 
-    /// Stores the failure domains that the leader has logged. The leader's map may be older than its
-    /// predecessor's, so a disk that is missing from it keeps its domain while it has blocks.
+    /// Stores the failure domains that the leader has logged. The leader's cluster map may be older than the
+    /// previous leader's, so a disk that is missing from the logged domains keeps its old domain while it has
+    /// blocks.
     pub fn learn_domains(&mut self, logged: &pb::DiskDomains) -> Result<(), TableError> {
         let hash = logged.digest();
         if !lacks(self.meta(), hash) {
@@ -150,8 +151,8 @@ fn lacks(meta: &pb::ShardMetaRow, hash: u64) -> bool {
     meta.level >= LEVEL_PLACEHOLDERS && meta.domains_hash != hash
 }
 
-/// Returns whether the shard can adopt the map's domains. A shard reaches level 5 shortly after the map
-/// starts listing drives.
+/// Returns whether the shard can adopt the cluster map's failure domains. Drives need feature level 5, which
+/// a shard reaches shortly after the map starts listing them.
 fn can_follow(meta: &pb::ShardMetaRow, cluster: &Cluster) -> bool {
     cluster.is_known() && (meta.level >= LEVEL_0_5_0 || cluster.domains.drives.is_empty())
 }

@@ -1,20 +1,20 @@
 //! Read delegations, called shared holds in the code: the leader's state about readers that serve requests
 //! from their own cache (HO-9 to HO-12, ADR 0063).
 //!
-//! Only a reader's lease is stored as a row (`leases/readers`). Renewals, holds and recalls are kept in
+//! Only a reader's lease is stored as a row (`leases/readers`). Renewals, delegations and recalls are kept in
 //! memory here, and are lost when the leader changes. [`changes`] determines which directories a command may
-//! change, `flights` tracks the commands that are not applied yet, and `readers` tracks the holds of one
-//! shard.
+//! change, `flights` tracks the commands that are not applied yet, and `readers` tracks the delegations of
+//! one shard.
 //!
 //! The I/O shell calls [`SharedHolds`] as follows. `now` is a reading of a monotonic clock with an arbitrary
 //! origin.
 //!
 //! | when | calls |
 //! |---|---|
-//! | the store's role in a shard changes | `forget` |
-//! | the store leads a shard, at the latest before the calls below | `lead` |
+//! | this daemon's role in a shard changes | `forget` |
+//! | this daemon leads a shard, at the latest before the calls below | `lead` |
 //! | a command has effects | `apply` |
-//! | before a confirmed read of the present | `applied_all` if all proposals are applied, then `grant` if the request has a `Share` |
+//! | before a confirmed read of the current state | `applied_all` if all proposals are applied, then `grant` if the request has a `Share` |
 //! | after that read, on the same state | `add_homes` |
 //! | `AwaitRecall`, once the leader is confirmed | `renew`, then `recalls` after the wait |
 //! | between preparing and proposing a client's write | `admit`, then `landed` if the write is seen to be applied |
@@ -45,18 +45,18 @@ use crate::leases::Effect;
 use crate::rights::Rights;
 use crate::schema::{self, Key};
 
-/// Maximum time that a leader parks a write that waits for readers. It then replies `Busy`, before callers
-/// conclude that it is unresponsive.
+/// Maximum time that a write waits for readers to return their read delegations. The leader then replies
+/// `Busy`, before callers conclude that it is unresponsive.
 pub const WRITE_WAIT_MAX: Duration = Duration::from_millis(500);
-/// Maximum number of holds across all readers and all shards that one store leads. Each takes about 100
-/// bytes.
+/// Maximum number of read delegations across all readers and all shards that one daemon leads. Each takes
+/// about 100 bytes.
 pub const HOLDS_MAX: usize = 1 << 20;
 /// Interval at which a leader with readers checks for expired leases. Writers never wait for this check.
 const SWEEP: Duration = Duration::from_secs(1);
-/// Delay before a write that cannot be decided yet is prepared again.
+/// Delay before a write is prepared again if its conflicts with read delegations cannot be determined yet.
 const RETRY: Duration = Duration::from_millis(20);
 
-/// The shared holds of all shards that a store leads.
+/// The read delegations (shared holds) of all shards that this daemon leads.
 #[derive(Debug, Default)]
 pub struct SharedHolds {
     led: BTreeMap<ShardId, LedShard>,
@@ -75,14 +75,14 @@ struct LedShard {
 pub enum Wake {
     /// The `AwaitRecall` of this lease.
     Reader(ShardId, u64),
-    /// The writes that wait for readers of this shard.
+    /// The writes that wait for this shard's readers to return their read delegations.
     Writers(ShardId),
 }
 
-/// The decision about a prepared command.
+/// Whether a prepared command may be proposed now, or must wait for read delegations to be returned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SharedHoldAdmission {
-    /// Propose the command, in admission order and before its shard is read again. No holds on its
+    /// Propose the command, in admission order and before its shard is read again. No read delegations on its
     /// directories are granted until it has been applied.
     Propose(AdmittedWrite),
     /// Log nothing. Prepare the command again at [`Wake::Writers`], or at this time.
@@ -128,7 +128,7 @@ impl SharedHolds {
         Ok(())
     }
 
-    /// Drops the state of a shard in which the store's role has changed.
+    /// Drops the read delegation state of a shard in which this daemon's consensus role has changed.
     pub fn forget(&mut self, shard: ShardId) {
         let Some(led) = self.led.remove(&shard) else { return };
         self.wakes.extend(led.readers.leases().map(|lease| Wake::Reader(shard, lease)));
@@ -148,8 +148,8 @@ impl SharedHolds {
         }
     }
 
-    /// Grants as many of the holds in `share` as possible. The read must follow on the same state. `reach`
-    /// limits a caller with grants.
+    /// Grants as many of the read delegations requested in `share` as possible. The read must then run on the
+    /// same state. `reach` limits a caller with grants.
     ///
     /// # Errors
     /// Fails if the state cannot be read.
@@ -190,8 +190,9 @@ impl SharedHolds {
         Ok(led.map(|led| pb::Shared { session: led.readers.session(), directories }))
     }
 
-    /// Sets `Attributes.home` in the reply to a read of the present. This costs one lookup per file, so it is
-    /// skipped for shards without readers. `views` must be the same as for the read.
+    /// Sets `Attributes.home`, the directory whose read delegation covers an inode, in the reply to a read of
+    /// the current state. This costs one lookup per file, so it is skipped for shards without readers.
+    /// `views` must be the same as for the read.
     ///
     /// # Errors
     /// Fails if the state cannot be read.
@@ -200,7 +201,8 @@ impl SharedHolds {
         views: impl Fn(ShardId) -> Option<&'a T>,
         reply: &mut Reply,
     ) -> Result<(), TableError> {
-        // A sweep is scheduled whenever there are readers, so no sweep means no readers.
+        // A check for expired leases (sweep) is scheduled whenever there are readers, so no sweep means no
+        // readers.
         if self.sweep_at.is_none() {
             return Ok(());
         }
@@ -216,8 +218,8 @@ impl SharedHolds {
         Ok(())
     }
 
-    /// Captures what [`SharedHolds::add_homes`] would do now to a reply about one shard. Returns `None` if it
-    /// would do nothing.
+    /// Captures the current state that [`SharedHolds::add_homes`] needs, so that a reply about one shard can
+    /// be completed later. Returns `None` if that call would change nothing.
     pub fn homes(&self, shard: ShardId) -> Option<Homes> {
         let led = self.led.get(&shard).filter(|led| !led.readers.is_empty())?;
         Some(Homes { shard, changing: led.flights.changing_files() })
@@ -250,8 +252,9 @@ impl SharedHolds {
         led.readers.recalls(op.reader.unwrap_or_default())
     }
 
-    /// Decides whether a command may be proposed now, and recalls the holds that block it. `command` must
-    /// have its `reach` set, and receives the refusals from [`changes::of`]. `writer` is `Write.reader`.
+    /// Decides whether a command may be proposed now, and recalls the read delegations that block it.
+    /// `command` must have its `reach` set, and receives the refusals from [`changes::of`]. `writer` is
+    /// `Write.reader`.
     ///
     /// # Errors
     /// Fails if the state cannot be read.
@@ -296,7 +299,7 @@ impl SharedHolds {
         self.sweep_at
     }
 
-    /// Returns the shards that have leases to end.
+    /// Returns the shards that have expired reader leases.
     pub fn due(&mut self, now: Duration) -> Vec<ShardId> {
         if self.sweep_at.is_none_or(|at| now < at) {
             return Vec::new();
@@ -321,7 +324,7 @@ impl SharedHolds {
         std::mem::take(&mut self.wakes)
     }
 
-    /// Returns the number of holds, including recalled ones that are not acknowledged yet.
+    /// Returns the number of read delegations, including those whose recall is not acknowledged yet.
     pub fn holds(&self) -> usize {
         self.led.values().map(|led| led.readers.hold_count()).sum()
     }
@@ -348,7 +351,7 @@ impl LedShard {
 }
 
 /// Returns the user number as stored in a lease's row. A revocation gives the user a new number, so a reader
-/// drops all its holds and takes a new lease.
+/// drops all its read delegations and acquires a new lease.
 fn user(reach: Option<&pb::Reach>) -> u64 {
     reach.map_or(0, |reach| reach.number)
 }

@@ -1,5 +1,6 @@
-//! Additions that the leader makes to a reply: certificates, which keeps secrets out of the log, and
-//! placement hints for new directories. Replies to reads are signed in the same way as replies to writes.
+//! Adds block certificates and placement hints for new directories to a reply. The leader adds certificates
+//! at this stage to keep secrets out of the log. Replies to reads are signed in the same way as replies to
+//! writes.
 
 use bytes::Bytes;
 use eggs_proto::{BlockId, BlockServiceId, InodeId, ServiceError, ShardError, mac, pb};

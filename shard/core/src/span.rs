@@ -64,8 +64,8 @@ fn validate_blocks(span: &pb::NewSpan, blocks: &pb::NewBlocks) -> Result<(), pb:
     Ok(())
 }
 
-/// Checks that the counts of a span in blocks are within limits, and that it has no more stripes than it
-/// needs.
+/// Checks that a span's numbers of blocks and stripes are within limits, and that it has no more stripes than
+/// it needs.
 pub(crate) fn shape(
     data: u32,
     parity: u32,

@@ -47,9 +47,9 @@ pub(crate) fn list_files(view: &dyn Table, op: &pb::ListFiles) -> Result<pb::Lis
 }
 
 /// Lists the files with blocks on a block service. Blocks that belong to spans are found through an index.
-/// Blocks that are still being written belong to no span yet, so the pending files are searched for them.
-/// They are also searched for garbage that may be waiting for a backup, because its disk is not empty until
-/// it is erased (BK-2).
+/// Blocks that are still being written belong to no span yet, so the unfinished files are searched for them.
+/// Those files are also searched for garbage blocks that may be waiting for a backup, because a disk is not
+/// empty until such blocks are erased (BK-2).
 pub(crate) fn list_service_files(
     view: &dyn Table,
     op: &pb::ListServiceFiles,
@@ -87,15 +87,15 @@ pub(crate) fn list_service_files(
     Ok(reply)
 }
 
-/// Completes a listing entry with the state of its eden file.
+/// Completes a listing entry with the state of its unfinished file.
 fn unpublished(view: &dyn Table, listed: pb::ServiceFile) -> Result<pb::ServiceFile, TableError> {
     let row: Option<pb::EdenRow> = schema::get(view, &schema::eden_key(InodeId(listed.file)))?;
     let row = row.ok_or_else(|| TableError("blocks are counted of a file that is not there".to_owned()))?;
     Ok(pb::ServiceFile { deadline: row.deadline, expired: row.expired, ..listed })
 }
 
-/// Returns up to `limit` files after `after_file` that have blocks on the service that the B table does not
-/// count.
+/// Returns up to `limit` files after `after_file` that have blocks on the service that are not in the reverse
+/// block index (the B table).
 fn outside_spans(
     view: &dyn Table,
     op: &pb::ListServiceFiles,
@@ -114,7 +114,7 @@ fn outside_spans(
         let row: pb::EdenRow = schema::decode(value.clone())?;
         let may_wait = row.expired && has_horizon;
         let pending = row.pending.iter().filter(|_| !row.expired || may_wait).flat_map(block_index::blocks);
-        // A reserved place is listed as garbage until its file is published (SH-27).
+        // Reserved blocks are listed as garbage until their file is published (SH-27).
         let is_reserved = op.with_reserved && row.reserved.is_some() && !row.expired;
         let all = pending.chain(row.garbage.iter().filter(|_| may_wait || is_reserved));
         let blocks = all.filter(|block| block.block_service == service.0).count() as u32;

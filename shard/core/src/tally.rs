@@ -1,11 +1,12 @@
-//! Counts entries as they change (TO-1), and marks the inodes whose totals must be propagated (TO-2).
+//! Updates directory totals as entries change (TO-1), and marks the inodes whose totals must be propagated
+//! (TO-2).
 //!
 //! A plain file on this shard is counted by the size in its entry. Directories, hard links and files on other
-//! shards can change without their entry changing, so each has a C row with the totals that it last reported
-//! ([`crate::totals`]).
+//! shards can change without their entry changing, so each has a child (C) row with the totals that it last
+//! reported ([`crate::totals`]).
 //!
-//! Operations hold copies of D rows and write them back. Tallies are therefore updated separately, and stored
-//! in the rows when the command ends.
+//! Operations work on copies of directory (D) rows and write them back. A directory's counters (its tally)
+//! are therefore updated separately, and stored in its row when the command ends.
 
 use bytes::Bytes;
 use eggs_machine::table::{after, prefix_end};
@@ -17,11 +18,12 @@ use eggs_proto::{InodeId, pb};
 use crate::context::ApplyContext;
 use crate::schema::{self, Key, ShardTable};
 
-/// Maximum number of links that one operation marks when their file changes. `CountEntries` marks the rest.
+/// Maximum number of hard links that one operation marks for propagation of their totals when their file
+/// changes. `CountEntries` marks the rest.
 const LINKS_PER_OP_MAX: usize = 128;
 
-/// The parts of an entry that the totals need. The entry is either living, or dead and the owner of its
-/// target.
+/// The fields of a directory entry that the totals need. The entry is either living, or deleted and still the
+/// owner of its target.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct OwningEntry<'a> {
     pub directory: InodeId,
@@ -46,13 +48,14 @@ impl<'a> OwningEntry<'a> {
         OwningEntry { directory, name, target, since, is_dead: true, size: row.size }
     }
 
-    /// Returns whether the entry is counted through a C row.
+    /// Returns whether the entry is counted through a child (C) row that stores its target's totals.
     pub fn has_child(&self) -> bool {
         self.target.is_directory() || self.target.is_link() || self.target.shard() != self.directory.shard()
     }
 }
 
-/// Returns the tally of a directory. A directory without a stored tally has yet to be counted.
+/// Returns a directory's entry counters (its tally). If none are stored, the directory's entries have yet to
+/// be counted.
 pub(crate) fn of(row: &pb::DirectoryRow) -> Tally {
     row.tally.clone().unwrap_or_else(|| {
         let own = Totals { quotas: quota(row).is_some().into(), ..Totals::default() };
@@ -70,7 +73,7 @@ pub(crate) fn sum(tally: &Tally) -> Totals {
     sum
 }
 
-/// Returns a child's contribution to its directory.
+/// Returns a child's contribution to the totals of its directory.
 pub(crate) fn weight(child: InodeId, row: &ChildRow) -> Totals {
     row.totals.unwrap_or_default().as_entry(child, row.dead)
 }
@@ -110,7 +113,8 @@ impl ApplyContext<'_, '_> {
         Ok(self.tallies.entry(directory).or_default())
     }
 
-    /// Returns the tally of a directory whose totals are about to change, and marks it as unpropagated.
+    /// Returns the tally of a directory whose totals are about to change, and marks those totals as not yet
+    /// propagated to the root.
     pub fn changing(&mut self, directory: InodeId) -> Result<&mut Tally, TableError> {
         let now = self.time.0;
         let tally = self.tally(directory)?;
@@ -179,7 +183,8 @@ impl ApplyContext<'_, '_> {
         Ok(())
     }
 
-    /// Updates the totals for a living entry that dies and keeps its target. Returns the `size` for its row.
+    /// Updates the totals for a living entry that is being deleted and still owns its target afterwards.
+    /// Returns the `size` for its row.
     pub fn count_death(&mut self, living: OwningEntry<'_>) -> Result<Option<u64>, TableError> {
         let child = if living.has_child() { self.child(living.directory, living.target)? } else { None };
         if let Some(row) = child {
@@ -190,7 +195,7 @@ impl ApplyContext<'_, '_> {
         self.count_entry(OwningEntry { is_dead: true, ..living })
     }
 
-    /// Records in a local file's row where it is counted, and returns its size.
+    /// Records in a local file's row which directory's totals include it, and returns the file's size.
     fn take_in_file(&mut self, owner: OwningEntry<'_>) -> Result<u64, TableError> {
         let key = schema::file_key(owner.target);
         let Some(row) = schema::get::<pb::FileRow, _>(&*self.tx, &key)? else { return Ok(0) };
@@ -225,7 +230,8 @@ impl ApplyContext<'_, '_> {
         schema::get(&*self.tx, &schema::child_key(directory, child))
     }
 
-    /// Writes or deletes a C row, and keeps the sum of the directory and the H row in step with it.
+    /// Writes or deletes a child (C) row. Also updates the directory's sum of its children, and the H row
+    /// that marks the child's totals as not yet received.
     pub fn put_child(
         &mut self,
         directory: InodeId,
@@ -245,8 +251,8 @@ impl ApplyContext<'_, '_> {
         self.put_or_delete(schema::child_key(directory, child), row.as_ref())
     }
 
-    /// Deletes the totals of a directory or anchor that is being permanently deleted. Only one that was never
-    /// linked can still have a child.
+    /// Deletes the totals of a directory or anchor that is being permanently deleted. It can still have a
+    /// child row only if it was never linked into the tree.
     pub fn forget_totals(&mut self, directory: InodeId) -> Result<(), TableError> {
         if !self.has_totals() {
             return Ok(());
@@ -260,7 +266,8 @@ impl ApplyContext<'_, '_> {
         Ok(())
     }
 
-    /// Marks the next links of an anchor that has changed.
+    /// Marks the next batch of a changed file's hard links for propagation of their totals. `anchor` is the
+    /// file's hidden directory.
     pub fn mark_links(&mut self, anchor: InodeId) -> Result<(), TableError> {
         let Some(cursor) = self.tally(anchor)?.counting.clone() else { return Ok(()) };
         let first = schema::id_key(schema::CHILD, anchor.0);
@@ -276,7 +283,7 @@ impl ApplyContext<'_, '_> {
         Ok(())
     }
 
-    /// Puts the tallies into their rows.
+    /// Writes the cached tallies to their directories' rows.
     pub fn store_tallies(&mut self) -> Result<(), TableError> {
         let has_changed = |tally: &Tally| tally.counting.as_ref().is_some_and(Bytes::is_empty);
         let anchors = self.tallies.iter().filter(|(id, tally)| id.is_anchor() && has_changed(tally));

@@ -23,8 +23,8 @@ pub(crate) fn spreads(directory: InodeId, row: &pb::DirectoryRow) -> bool {
     directory == InodeId::ROOT || xattrs::find(&row.xattrs, SPREAD).is_ok()
 }
 
-/// Returns the placement hint for a client that is about to create a subdirectory here. A group that cannot
-/// create it without the coordinator gives no hint.
+/// Returns the placement hint for a client that is about to create a subdirectory here. A shard whose feature
+/// level is too low to create it without the coordinator gives no hint.
 pub(crate) fn placing(
     view: &dyn Table,
     directory: InodeId,
@@ -41,7 +41,7 @@ pub(crate) fn placing(
     })
 }
 
-/// Returns the placement hint for directories that are not spread.
+/// Returns the placement hint for new directories that are not spread round-robin over all shards.
 pub(crate) fn stays(shard: ShardId, weight: u64, cluster: &Cluster) -> pb::Placing {
     // A shard whose disk is almost full accepts additions from the coordinator, but not from clients.
     if has_enough(weight, cluster.mean_weight) || cluster.full.of(shard).is_some() {

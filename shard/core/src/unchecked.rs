@@ -1,7 +1,7 @@
-//! Files whose lenders may be outside an area (AR-5, ADR 0077).
+//! Files that share data with source files (lenders) that may be outside an access area (AR-5, ADR 0077).
 //!
-//! A reader of a file can fetch all of its lenders. An area therefore gives no access to the contents of such
-//! a file until the janitor has checked it. The file's attributes are always accessible.
+//! A reader of a file can fetch all of its source files. An area therefore gives no access to the contents of
+//! such a file until the janitor has checked it. The file's attributes are always accessible.
 
 use eggs_machine::{ByRef, Table, TableError};
 use eggs_proto::limits::LEVEL_0_4_0;
@@ -13,17 +13,18 @@ use crate::context::{ApplyContext, OpError};
 use crate::rights::Rights;
 use crate::schema;
 
-/// Maximum number of lenders per file that a check step looks up. A file with more is left to the janitor.
+/// Maximum number of source files of shared data that one step of an access area check looks up per file. A
+/// file with more is left to the janitor.
 const LOOKED_UP_MAX: usize = 32;
 
 impl ApplyContext<'_, '_> {
-    /// Returns whether rows record references that reach outside an area.
+    /// Returns whether the feature level lets rows record references that reach outside an access area.
     pub fn checks_areas(&self) -> bool {
         self.meta().level >= LEVEL_0_4_0
     }
 
-    /// Records the areas of a lender in a pending file. `is_first` means that none of the file's pieces has a
-    /// lender yet.
+    /// Updates an unfinished file's list of the access areas that contain all of its source files (lenders).
+    /// `is_first` means that none of the file's shared ranges has a source file yet.
     pub fn note_lender(&self, row: &mut pb::EdenRow, areas: &[u64], is_first: bool) {
         if is_first && self.checks_areas() {
             row.lenders_areas = areas.to_vec();
@@ -31,11 +32,11 @@ impl ApplyContext<'_, '_> {
         row.lenders_areas.retain(|area| areas.contains(area));
     }
 
-    /// Returns the areas of a new file that some lender is not in. The writer may have chosen the lenders
-    /// before such an area existed.
+    /// Returns the access areas of a new file that do not contain all of its source files (lenders). The
+    /// writer may have chosen the source files before such an area existed.
     ///
-    /// The writer's own areas are excluded, because it got its lenders from files that were checked, or
-    /// through other grants from which it could have copied the data anyway.
+    /// The writer's own areas are excluded, because it found the source files through files that were
+    /// checked, or through other grants from which it could have copied the data anyway.
     pub fn areas_to_check(&self, areas: &[u64], written: &pb::EdenRow) -> Vec<u64> {
         if written.lenders.is_empty() || !self.checks_areas() {
             return Vec::new();
@@ -47,8 +48,9 @@ impl ApplyContext<'_, '_> {
         areas.iter().copied().filter(|area| !is_safe(area)).collect()
     }
 
-    /// Returns whether this shard can tell by itself that all lenders of a file are in an area. A check finds
-    /// a purged lender only through its borrowers, so the janitor must examine those.
+    /// Returns whether this shard can tell by itself that all source files (lenders) of a file are in an
+    /// access area. An area check finds a purged source file only through the files that share its data, so
+    /// the janitor must examine those files.
     pub fn has_lenders_in(&self, row: &pb::FileRow, area: u64) -> Result<bool, TableError> {
         if row.lenders.len() > LOOKED_UP_MAX {
             return Ok(false);
@@ -65,7 +67,8 @@ impl ApplyContext<'_, '_> {
     }
 }
 
-/// Returns whether the caller has its role for a file only through areas that have not checked the file yet.
+/// Returns whether the caller has its role for a file only through access areas for which the file's shared
+/// data has not been checked yet.
 pub(crate) fn is_closed(view: &dyn Table, rights: Rights<'_>, file: InodeId) -> Result<bool, TableError> {
     let row: Option<pb::FileRow> = schema::get(view, &schema::file_key(file))?;
     let Some(row) = row.filter(|row| !row.unchecked_areas.is_empty()) else { return Ok(false) };
@@ -74,8 +77,8 @@ pub(crate) fn is_closed(view: &dyn Table, rights: Rights<'_>, file: InodeId) -> 
     Ok(rights.covers(&row.areas) && !rights.covers(&checked))
 }
 
-/// Refuses a reply that contains pieces of an unchecked file, because each piece comes with a ticket for its
-/// lender.
+/// Refuses a reply that contains shared ranges of a file that is not yet checked for the caller's access
+/// areas, because each range comes with a ticket to read its source file.
 pub(crate) fn check_answer<'a, T: Table + ?Sized + 'a>(
     views: &dyn Fn(ShardId) -> Option<&'a T>,
     rights: Rights<'_>,
@@ -113,8 +116,8 @@ fn files_with_pieces(op: &Op, reply: &Reply) -> Vec<InodeId> {
     }
 }
 
-/// Builds the error for an unchecked file. The janitor will get to a marked file by itself, so in that case
-/// the reader is told to wait.
+/// Builds the error for a file whose shared data is not yet checked for an access area. If the file is on the
+/// janitor's work list, it will be checked automatically, so the reader is told to wait.
 fn refusal(view: &dyn Table, rights: Rights<'_>, file: InodeId) -> Result<pb::Error, TableError> {
     const WHY: &str = "shares contents with files that may be outside the granted directory";
     Ok(if view.get(&schema::mark_key(file))?.is_some() {

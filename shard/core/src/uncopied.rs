@@ -15,7 +15,7 @@ use crate::schema::{self, ShardTable};
 pub(crate) const ROWS_MAX: usize = 4096;
 
 /// Returns `since`, or 0 if the rows may not show all changes from then on. Changes are recorded only from
-/// level 4, which a shard reaches later than its cluster.
+/// feature level 4, which a shard reaches later than its cluster.
 pub(crate) fn recorded_since(view: &dyn Table, since: u64) -> Result<u64, OpError> {
     let meta = read_meta(view)?;
     let is_recorded = meta.level >= LEVEL_0_4_0 && since > meta.expiries_since;
@@ -43,14 +43,15 @@ pub(crate) fn is_listed(
 }
 
 impl ApplyContext<'_, '_> {
-    /// Records the actual publication time of a file for which the delegation holder showed an earlier time.
+    /// Records the actual publication time of a file for which the holder of a write delegation showed
+    /// programs an earlier time.
     pub fn note_queued(&self, row: &mut pb::FileRow) {
         if self.meta().level >= LEVEL_0_4_0 && row.changed_at < self.time.0 {
             row.spans_changed_at = self.time.0;
         }
     }
 
-    /// Records that a published file may have a span without a copy again.
+    /// Records that a published file may again have a span that has no copy in a bucket.
     pub fn note_uncopied(&mut self, file: InodeId) -> Result<(), OpError> {
         if self.meta().level >= LEVEL_0_4_0 {
             let row = pb::FileRow { spans_changed_at: self.time.0, ..file_row(&*self.tx, file)? };

@@ -1,4 +1,5 @@
-//! Entries as versions of S3 keys (ADR 0080): looking up a version, and deriving its state under a new name.
+//! Directory entries as versions of S3 keys (ADR 0080): looking up a version, and deriving its state under a
+//! new name.
 //!
 //! A shard does not know whether a directory has versioning, because the policy is inherited. It only stores
 //! the state of the entries.
@@ -35,12 +36,13 @@ impl VersionEdgeRow<'_> {
     }
 }
 
-/// Returns both names of a key, or just one if the other would be too long.
+/// Returns the two entry names under which an S3 key can be stored, or just one if the other would be too
+/// long.
 pub(crate) fn names_of_key(name: &[u8]) -> impl Iterator<Item = Vec<u8>> + use<> {
     std::iter::once(name.to_vec()).chain(other_of_key(name))
 }
 
-/// Returns whether these are the same name, or the two names of one key.
+/// Returns whether these are the same name, or the two entry names under which one S3 key can be stored.
 pub(crate) fn is_same_key(name: &[u8], other: &[u8]) -> bool {
     // Check both directions, because a name may end with the suffix twice.
     let leads_to = |from: &[u8], to: &[u8]| other_of_key(from).is_some_and(|found| found == to);
@@ -77,8 +79,8 @@ pub(crate) fn as_newest_version(state: Option<pb::VersionState>) -> Option<pb::V
     pb::VersionState { locked_until, has_legal_hold, ..Default::default() }.if_set()
 }
 
-/// Builds the edge of a file that is published with `new`. `is_object` means that it is a regular file and
-/// not a placeholder.
+/// Builds the directory entry of a file that is published with the version settings in `new`. `is_object`
+/// means that the file is a regular file and not a placeholder.
 ///
 /// # Errors
 /// Fails if `new` requests a lock on a file that cannot be locked.
@@ -156,23 +158,25 @@ impl ApplyContext<'_, '_> {
                 self.put(schema::living_key(directory, name), &pb::EdgeRow { version: state.if_set(), ..row })
             }
             VersionEdgeRow::Dead(death, row) => {
-                // The collector does not read a large directory again until its totals show a change (GC-15).
+                // Record the change in the totals, because the garbage collector does not reread a large
+                // directory until its totals show a change (GC-15).
                 self.note_change(directory, false)?;
                 self.put(death.key(), &pb::DeadEdgeRow { version: state.if_set(), ..row })
             }
         }
     }
 
-    /// Returns whether an object has the name. Fails if a transaction has locked the entry, because it may
-    /// have been moved away already.
+    /// Returns whether an S3 object exists under `name`. Fails if a transaction has locked the entry, because
+    /// the object may have been moved away already.
     pub fn has_object(&self, directory: InodeId, name: &[u8]) -> Result<bool, OpError> {
         let Some(row) = self.edge(directory, name)?.filter(is_object) else { return Ok(false) };
         not_locked(&row, name, TransactionId(0))?;
         Ok(true)
     }
 
-    /// Returns the state of `moved` after a rename that replaces `replaced`. A rename between the two names
-    /// of one key keeps the same version, unless that would order it before the version that it replaces.
+    /// Returns the version state of `moved` after a rename that replaces `replaced`. A rename between the two
+    /// entry names of one S3 key preserves the version, unless that would order it before the version that it
+    /// replaces.
     pub fn state_after_rename(
         &self,
         op: &pb::Rename,

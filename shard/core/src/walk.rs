@@ -1,4 +1,4 @@
-//! Walks a path as far as this host leads its shards, with one lookup per component.
+//! Resolves a path with one lookup per component, until it reaches a shard that this host does not lead.
 
 use eggs_machine::{ByRef, Table, TableError};
 use eggs_proto::limits::WALK_COMPONENTS_MAX;
@@ -120,8 +120,8 @@ fn enter(
     Ok(row)
 }
 
-/// Returns the edge under `name`, or the reason why the walk cannot continue. The edge is reported as locked
-/// only by moves whose outcome the caller does not know.
+/// Returns the directory entry for `name`, or the reason why the walk cannot continue. The entry is reported
+/// as locked only if the lock belongs to a move whose outcome the caller does not know.
 fn next(
     view: &dyn Table,
     here: InodeId,
@@ -172,7 +172,7 @@ fn next(
         return Ok(edge);
     }
     let Some(row) = row else { return Err(ShardError::NotFound.with(quoted(name)).into()) };
-    // The name may have existed then and been removed from history since.
+    // The name may have existed at the requested instant and been removed from history since.
     if !removal::is_whole(view, here, row, at)? {
         return Err(read::not_kept(format_args!("directory {here}"), Time(row.whole_since)).into());
     }
@@ -201,7 +201,7 @@ fn describe(
         }
         return Ok(());
     }
-    // Only a link's attributes say where it leads.
+    // Always return the attributes of a hard link, because only they identify the file that it refers to.
     let want_attributes = walk.want_attributes || inode.is_link();
     if inode.is_directory() || !(want_attributes || walk.want_spans) {
         return Ok(());

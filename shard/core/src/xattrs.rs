@@ -6,7 +6,7 @@ use bytes::Bytes;
 use eggs_proto::xattrs::{self, XattrError, find};
 use eggs_proto::{ServiceError, ShardError, pb};
 
-/// Checks the extended attributes of a new inode, and keeps each name once.
+/// Validates the extended attributes of a new inode, and removes duplicate names.
 pub(crate) fn of_new(more: pb::MoreAttributes) -> Result<pb::MoreAttributes, pb::Error> {
     Ok(pb::MoreAttributes { xattrs: xattrs::of_new(&more.xattrs).map_err(refused)?, ..more })
 }
@@ -62,7 +62,7 @@ pub(crate) fn replaced(
     old.chain(new).collect()
 }
 
-/// Undoes a change.
+/// Undoes a change to extended attributes by restoring the `replaced` values.
 pub(crate) fn take_back(xattrs: &mut Vec<pb::ExtendedAttribute>, replaced: Vec<pb::PastExtendedAttribute>) {
     if replaced.is_empty() {
         return;

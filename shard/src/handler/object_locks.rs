@@ -34,7 +34,7 @@ impl ShardHandler {
         if !self.cluster.borrow().has_object_locks {
             return Ok(RefusedRenames::new());
         }
-        // `prepare` refuses longer requests.
+        // Ignore the rest of an oversized batch, which `prepare` refuses anyway.
         let renames = write.ops.iter().take(BATCH_OPS_MAX).flat_map(object_lock::renames).collect::<Vec<_>>();
         if renames.is_empty() {
             return Ok(RefusedRenames::new());

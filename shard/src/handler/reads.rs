@@ -14,8 +14,9 @@ use eggs_shard_core::{Cluster, leases, read_access, totals};
 
 use super::{AnswerWithDelegations, Reach, ShardHandler, internal};
 
-/// Maximum number of attempts for one historical read. One attempt may wait for the instant, one may wait for
-/// the shard to start, and one may settle shards. The next one succeeds, unless the local replica is removed.
+/// Maximum number of attempts for one historical read. One attempt may wait for the requested instant, one
+/// may wait for the shard to start, and one may advance the clocks of shards. The next one succeeds, unless
+/// the local replica is removed.
 const HISTORY_READ_ATTEMPTS_MAX: usize = 8;
 
 /// A read request with all the context needed to run it on any thread.
@@ -92,7 +93,8 @@ impl ShardHandler {
         let group = GroupId::from(read.shard);
         let reach = read.reach.clone();
         let readers = Arc::clone(&self.readers);
-        // Grant read delegations and determine homes at the same instant as the state being read.
+        // Grant read delegations, and determine which directory's delegation covers each inode, at the same
+        // instant as the state being read.
         let keep = move |views: &Views<'_>, now: Time| {
             let shared = readers.grant(views, shard, share.as_ref(), reach.as_deref());
             Some((views.keep(group)?, now, shared, readers.homes(shard)))
@@ -212,8 +214,8 @@ impl ReadRequest {
     }
 }
 
-/// Signs the blocks in `answer`. `cluster` must be the one that the read saw, so that an object is authorized
-/// only if the read knew that it was an object (BK-2).
+/// Signs the blocks in `answer`. `cluster` must be the one that the read used, so that access to a block in a
+/// bucket (an object) is authorized only if the read knew that the block was in a bucket (BK-2).
 fn signed(mut answer: Answer, cluster: &Cluster) -> Answer {
     match &mut answer {
         Answer::ListGarbage(garbage) => eggs_shard_core::sign_garbage(garbage, cluster),

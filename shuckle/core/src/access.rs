@@ -1,8 +1,9 @@
-//! Access control: what a caller may request, whether the cluster is closed, and which passes are valid.
+//! Access control: what a caller may request, whether the cluster is closed, and which access tokens (passes)
+//! are valid.
 //!
-//! The registry counts epochs, and every port accepts passes from the last four ([`eggs_proto::pass`]). A
-//! removed user's number therefore only has to stay on the list of removed users until its last pass has
-//! expired (RG-25).
+//! The registry counts epochs, and every listening port accepts tokens from the last four
+//! ([`eggs_proto::pass`]). A removed user's number therefore only has to stay on the list of removed users
+//! until the user's last token has expired (RG-25).
 
 use eggs_machine::{Table, TableError, Tx};
 use eggs_proto::limits::{EPOCH, LEVEL_0_4_0, LEVEL_AREAS};
@@ -90,7 +91,7 @@ pub fn operation_name(op: &Op) -> &'static str {
     }
 }
 
-/// Returns the access state that every port needs to check passes.
+/// Returns the access state that every listening port needs to check access tokens.
 pub(crate) fn access_of(meta: &pb::RegistryMetaRow) -> pb::Access {
     let removed = meta.removed.iter().map(|user| user.number).collect();
     pb::Access { closed: meta.closed, epoch: meta.epoch, removed }
@@ -127,16 +128,16 @@ pub(crate) fn request(view: &dyn Table, command: Command) -> Result<Step, Reques
     Ok(log(command))
 }
 
-/// Closes the cluster (RG-24).
+/// Closes the cluster to callers without credentials (RG-24).
 pub(crate) fn close(tx: &mut Tx<'_>) -> Result<Reply, RequestAbort> {
     let meta = schema::meta(tx)?.ok_or_else(founding)?;
     put(tx, &pb::RegistryMetaRow { closed: true, ..meta })
 }
 
-/// Expires the passes of the oldest epoch, and forgets removed users that have no valid pass left.
+/// Expires the access tokens of the oldest epoch, and forgets removed users that have no valid token left.
 ///
-/// After a restore from an old backup, the epoch jumps by more than one. Passes from any epoch up to the new
-/// one may then be in use, so all removed users stay on the list until those passes have expired.
+/// After a restore from an old backup, the epoch jumps by more than one. Tokens from any epoch up to the new
+/// one may then be in use, so all removed users stay on the list until those tokens have expired.
 pub(crate) fn raise_epoch(tx: &mut Tx<'_>, op: pb::RaiseEpoch) -> Result<Reply, RequestAbort> {
     let mut meta = schema::meta(tx)?.ok_or_else(founding)?;
     if op.epoch > meta.epoch {
@@ -152,21 +153,21 @@ pub(crate) fn raise_epoch(tx: &mut Tx<'_>, op: pb::RaiseEpoch) -> Result<Reply, 
     put(tx, &meta)
 }
 
-/// Stores the row, and replies with the new access state for the ports.
+/// Stores the registry's meta row, and replies with the new state that daemons need to check access tokens.
 pub(crate) fn put(tx: &mut Tx<'_>, meta: &pb::RegistryMetaRow) -> Result<Reply, RequestAbort> {
     tx.put(schema::META, meta.encode_to_vec())?;
     Ok(Reply::Registered(pb::Registered { access: Some(access_of(meta)), refresh_map: false, clock: None }))
 }
 
 impl Health {
-    /// Records the epoch of the newest pass that this process has seen. The next epoch will be at least that
-    /// high.
+    /// Records the epoch of the newest access token that this process has seen. The next epoch will be at
+    /// least that high.
     pub fn saw_epoch(&mut self, epoch: u64) {
         self.epoch_seen = self.epoch_seen.max(epoch);
     }
 
-    /// Returns the next epoch if the current one is over, or if a pass from a later epoch was seen. The epoch
-    /// of an open cluster never changes.
+    /// Returns the next access token epoch if the current one is over, or if a token from a later epoch was
+    /// seen. The epoch of an open cluster never changes.
     pub(crate) fn next_epoch(
         &mut self,
         view: &dyn Table,
@@ -290,7 +291,7 @@ pub(crate) mod tests {
         let raise = health.next_epoch(&table, Time(2)).unwrap().unwrap();
         assert_eq!(raise.epoch, 90);
         apply(&mut table, 6, Command::RaiseEpoch(raise));
-        // Ann's last pass may be from epoch 90.
+        // Ann's last access token may be from epoch 90.
         for epoch in 91..90 + EPOCHS_GOOD {
             assert_eq!(access(&table), pb::Access { closed: true, epoch: epoch - 1, removed: vec![1] });
             apply(&mut table, 7, Command::RaiseEpoch(pb::RaiseEpoch { epoch, ..Default::default() }));

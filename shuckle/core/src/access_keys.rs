@@ -104,7 +104,8 @@ pub fn access_key_secret(cluster_secret: &[u8; 32], id: &str) -> String {
 }
 
 /// Answers a gateway's request for a key. As with [`get_pass`](users::get_pass), this must only be called on
-/// a leader that the other replicas have confirmed. The epoch of the pass is at least `epoch`.
+/// a leader that the other replicas have confirmed. The epoch of the returned access token is at least
+/// `epoch`.
 ///
 /// # Errors
 /// If the table cannot be read.
@@ -148,8 +149,8 @@ fn open(
     }
     let mut pass = users::pass_of(view, &schema::meta(view)?.ok_or_else(founding)?, &key.user, &user)?;
     pass.epoch = pass.epoch.max(epoch);
-    // Only a grant makes files public, so unsigned requests ignore the role. A user with the anonymous name
-    // may predate S3 support and have one.
+    // Only a grant makes files public, so unsigned requests ignore the user's cluster-wide role. A user with
+    // the anonymous name may predate S3 support and have such a role.
     if is_signed {
         grant_role(&mut pass, user.role());
     } else {

@@ -1,7 +1,7 @@
 //! User data other than permissions: uid and gid, expiry time (RG-41), and time of last use.
 //!
-//! Ports never check a pass against a clock (WI-10). Instead, the leader logs that a user has expired, which
-//! invalidates the user's passes in the same way as a revocation.
+//! Daemons never check an access token against a clock (WI-10). Instead, the leader logs that a user has
+//! expired, which invalidates the user's tokens in the same way as a revocation.
 
 use eggs_machine::{Table, TableError, Tx};
 use eggs_proto::limits::{LEVEL_0_4_0, USERS_MAX};
@@ -13,7 +13,8 @@ use crate::health::{Health, Step, log};
 use crate::machine::RequestAbort;
 use crate::{access, level, schema, users, validate};
 
-/// Refuses to set an owner or an expiry while older replicas that would not store it may still be running.
+/// Refuses to set a user's uid, gid or expiry while older replicas that would not store them may still be
+/// running.
 pub(crate) fn check_level(view: &dyn Table) -> Result<(), RequestAbort> {
     level::reached(view, LEVEL_0_4_0, "users with a uid or an expiry are")
 }
@@ -104,14 +105,14 @@ fn is_later_use(used_at: u64, added_at: u64, known: u64) -> bool {
 }
 
 impl Health {
-    /// Records that a user was issued a pass. `time` is the log's time.
+    /// Records that a user was issued an access token. `time` is the log's time.
     pub fn note_use(&mut self, user: &str, time: Time) {
         if self.uses.len() < USERS_MAX || self.uses.contains_key(user) {
             self.uses.insert(user.to_owned(), time);
         }
     }
 
-    /// Returns and clears the uses recorded since the last call.
+    /// Returns and clears the users' last-use times that were recorded since the last call.
     pub(crate) fn take_uses(&mut self) -> Vec<pb::User> {
         let uses = std::mem::take(&mut self.uses).into_iter();
         uses.map(|(name, time)| pb::User { name, used_at: time.0, ..Default::default() }).collect()

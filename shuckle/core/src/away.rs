@@ -1,6 +1,6 @@
-//! Offline disks: where they were, and when their repair begins.
+//! Offline disks: their last known location, and when their repair begins.
 //!
-//! The chosen janitor decides when a repair begins (ADR 0024), and reports this in its heartbeats.
+//! The active (chosen) janitor decides when a repair begins (ADR 0024), and reports this in its heartbeats.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use eggs_rules::doubt::DestructiveWork;
 
 use crate::health::Health;
 
-/// The latest repair outlooks reported by a janitor, by disk.
+/// A janitor's latest reports of when the repair of each offline disk begins (outlooks), by disk.
 #[derive(Debug, Default)]
 pub(crate) struct Outlooks {
     boot: u64,
@@ -18,7 +18,8 @@ pub(crate) struct Outlooks {
 }
 
 impl Health {
-    /// Records the outlooks in a valid janitor heartbeat. Only the chosen janitor sends any.
+    /// Records the repair forecasts (outlooks) in a valid janitor heartbeat. Only the active janitor sends
+    /// any.
     pub(crate) fn note_outlooks(&mut self, op: &pb::RegisterJanitor) {
         if !op.outlooks.is_empty() || op.boot == self.outlooks.boot {
             let disks = op.outlooks.iter().map(|outlook| (outlook.block_service, *outlook)).collect();
@@ -26,8 +27,8 @@ impl Health {
         }
     }
 
-    /// Adds repair outlooks to the offline disks in `map`, as long as the janitor that reported them is alive
-    /// and still chosen.
+    /// Adds repair forecasts (outlooks) to the offline disks in `map`, as long as the janitor that reported
+    /// them is alive and still the active one.
     pub(crate) fn add_outlooks(&self, map: &mut pb::ClusterMapReply) {
         if map.janitor.as_ref().is_some_and(|janitor| janitor.alive && janitor.boot == self.outlooks.boot) {
             for info in map.block_services.iter_mut().filter(|info| is_away(info)) {

@@ -31,8 +31,8 @@ fn bound(hash: &[u8], authority: &[u8; 32]) -> blake3::Hash {
     blake3::keyed_hash(authority, hash)
 }
 
-/// Binds a presented secret or number. A value that is too long is left unchanged, so that the registry
-/// refuses it.
+/// Binds a presented login secret or invitation number to the cluster's certificate authority. A value that
+/// is too long is left unchanged, so that the registry refuses it.
 fn bind_shown(shown: &mut Bytes, authority: &[u8; 32]) {
     if shown.len() <= SHOWN_SECRET_BYTES_MAX {
         let bound = bound(blake3::hash(shown).as_bytes(), authority);

@@ -42,8 +42,9 @@ impl BucketHosts {
 }
 
 impl Health {
-    /// RG-3: a bucket may move to another address, but not while a host still serves it at the old one. Each
-    /// copy would miss the writes to the other.
+    /// Checks that a bucket is not served under two addresses (RG-3). A bucket may move to another address,
+    /// but not while a host still serves it at the old one, because each copy would miss the writes to the
+    /// other.
     pub(crate) fn one_bucket(
         &self,
         view: &dyn Table,

@@ -15,17 +15,18 @@ use crate::{schema, validate};
 /// Maximum number of caches across all logins. `OF_GROUP_MAX` is the limit for one login.
 const CACHES_MAX: usize = 16_384;
 const OF_GROUP_MAX: usize = 4096;
-/// The group of all callers in an open cluster. It must differ from the group that operators have once the
-/// cluster is closed.
+/// The cache-sharing group of all callers in an open cluster. It must differ from the group that operators
+/// have once the cluster is closed.
 const OPEN: u64 = u64::MAX;
-/// The group of callers that have the cluster secret or run its daemons. User numbers start at 1.
+/// The cache-sharing group of callers that have the cluster secret or run the cluster's daemons. User numbers
+/// start at 1.
 const OPERATORS: u64 = 0;
 
 /// The caches by group and address, each with the time of its last heartbeat.
 #[derive(Debug, Default)]
 pub(crate) struct Caches(BTreeMap<(u64, String), (pb::PeerCache, Time)>);
 
-/// Overwrites the user named in the request with the identity that the port authenticated.
+/// Overwrites the user named in the request with the caller's authenticated identity.
 pub(crate) fn bind(op: &mut pb::ListCaches, caller: &Caller) {
     op.user = match caller {
         // A caller that is neither a user nor an operator fails the later user lookup, and is refused.

@@ -1,4 +1,5 @@
-//! Handles stores and disks that register under an identity that another process may still be using.
+//! Handles stores (the data directories of metadata daemons) and disks that register under an identity that
+//! another process may still be using.
 //!
 //! A store or disk that registers from a new address has either moved, or is a copy of one that is still
 //! running. The two cases look the same until the process at the old address reports again (a copy), or has
@@ -14,15 +15,16 @@ use eggs_proto::{RegistryError, ServiceError, Time, pb};
 use crate::machine::conflict;
 use crate::validate::STORES_MAX;
 
-/// Large enough for all stores and disks of the largest cluster to move at the same time.
+/// Maximum number of pending registrations from new addresses. Large enough for all metadata stores and disks
+/// of the largest cluster to move at the same time.
 const CLAIMS_MAX: usize = BLOCK_SERVICES_MAX + STORES_MAX;
 
-/// The process that currently has the claimed identity.
+/// The process that currently uses the store or disk id under which another process is trying to register.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct CurrentHolder {
     /// When the process last reported. Unset if it has not reported since the registry started.
     pub last_seen: Time,
-    /// Whether there are certainly two processes.
+    /// Whether two processes are certainly using the same id.
     pub copy: bool,
     /// Human-readable description of where the two processes are.
     pub text: String,
@@ -39,12 +41,12 @@ struct PendingClaim {
 /// The id of a store or disk, and the boot id of its process.
 pub(crate) type Claimant = (u64, u64);
 
-/// When each claimant first tried to register.
+/// When each process first tried to register under a store or disk id that is already in use.
 #[derive(Debug, Default)]
 pub(crate) struct PendingClaims(BTreeMap<Claimant, PendingClaim>);
 
 impl PendingClaims {
-    /// Returns the error for a claimant whose identity is in use.
+    /// Returns the error for a process that tries to register under a store or disk id that is in use.
     pub fn refuse(&mut self, claimant: Claimant, taken: &CurrentHolder, now: Time) -> pb::Error {
         let since = self.since(claimant, now);
         if taken.copy || taken.last_seen > since {
@@ -53,7 +55,7 @@ impl PendingClaims {
         RegistryError::MayStillRun.with(&taken.text)
     }
 
-    /// Forgets the claim once the claimant has registered successfully.
+    /// Forgets a process's pending registration once it has registered successfully.
     pub fn settle(&mut self, claimant: Claimant) {
         self.0.remove(&claimant);
     }

@@ -1,9 +1,10 @@
-//! The quota keeper, which grants shards and the coordinator credit for what they add to a tree (ADR 0076).
+//! The quota keeper, which grants shards and the coordinator quota credit for the data that they add to a
+//! tree (ADR 0076).
 //!
-//! The keeper maintains an *estimate* for each quota: the last exact count, plus all credit that had not
-//! expired when that count began. It grants credit while the estimate stays under the quota's ceiling (QU-1).
-//! Only a count lowers the estimate, and a write is refused only on the basis of a count that began after the
-//! write was requested (QU-2). All of this state lives in the leader's memory.
+//! The keeper maintains a usage *estimate* for each quota: the last exact count of the tree, plus all credit
+//! that had not expired when that count began. It grants credit while the estimate stays under the quota's
+//! ceiling (QU-1). Only a count lowers the estimate, and a write is refused only on the basis of a count that
+//! began after the write was requested (QU-2). All of this state lives in the leader's memory.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,28 +19,29 @@ use eggs_proto::{InodeId, Message, RegistryError, ServiceError, Time, pb};
 use crate::machine::RequestAbort;
 use crate::{Health, schema};
 
-/// Granularity of bookings. Credit that expires within the same step is booked together, and one whole step
-/// late, because a command's instant is slightly later than its leader's check.
+/// Granularity of the expiry times of granted quota credit. Credit that expires within the same step is
+/// recorded together, and one whole step late, because a command's instant is slightly later than its
+/// leader's quota check.
 const STEP_NS: u64 = 100_000_000;
-/// Maximum number of bookings per quota. Beyond this, the oldest are merged.
+/// Maximum number of records of granted credit (bookings) per quota. Beyond this, the oldest are merged.
 const BOOKINGS_MAX: usize = 64;
-/// Maximum number of reserves per quota. Further write delegations are refused.
+/// Maximum number of leases with reserved credit per quota. Further write delegations are refused.
 const HOLDERS_MAX: usize = 4096;
-/// Beyond this, quotas without recent credit are forgotten.
+/// Maximum number of tracked quotas. Beyond this, quotas without recent credit are forgotten.
 const ACCOUNTS_MAX: usize = 16_384;
-/// Maximum number of concurrent counts.
+/// Maximum number of trees whose usage is counted concurrently.
 const COUNTS_MAX: usize = 16;
 /// Spare credit is the remaining quota divided by this number, and at most [`SPARE_MAX`].
 const SPARE_PARTS: u64 = 16;
 const SPARE_MAX: Amount = Amount { bytes: 256 << 20, entries: 4096 };
 /// Interval at which a tree in use is recounted, to detect growth that happened without credit.
 const COUNT_EVERY: Duration = Duration::from_secs(30);
-/// Once a count is this old, writers wait for a new one. They wait no longer than [`PATIENCE`], because a
-/// shard may be offline.
+/// Once a tree's usage count is this old, writers wait for a new one. They wait no longer than [`PATIENCE`],
+/// because a shard may be offline.
 const OUTDATED_AFTER: Duration = Duration::from_secs(60);
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// An exact count of a tree.
+/// An exact count of a tree's quota usage.
 #[derive(Debug, Clone, Copy)]
 struct TreeUsageCount {
     /// The count includes every change up to this instant.
@@ -57,23 +59,24 @@ enum CreditDecision {
 #[derive(Debug, Default)]
 struct QuotaCreditAccount {
     count: Option<TreeUsageCount>,
-    /// Granted credit that the count may not include, by expiry time.
+    /// Granted quota credit that the last usage count may not include, by expiry time.
     bookings: BTreeMap<Time, Amount>,
-    /// The leases that have a reserve, with the expiry time of each reserve.
+    /// The leases that have reserved quota credit, with the expiry time of each reserve.
     holders: BTreeMap<u64, Time>,
     is_due: bool,
-    /// When the running count began.
+    /// When the usage count that is in progress began.
     counting: Option<Time>,
     outdated_since: Option<Time>,
-    /// When a writer last had to wait for credit held by others.
+    /// When a writer last had to wait for quota credit that was granted to others.
     awaited_at: Time,
     asked_at: Time,
 }
 
-/// The credit of all quotas. Times are on the hybrid clock.
+/// Grants and tracks the credit of all quotas. Times are on the hybrid clock.
 #[derive(Debug)]
 pub struct QuotaKeeper {
-    /// No count begins before this time, when the credit granted by earlier keepers has expired (QU-3).
+    /// No usage count begins before this time, by which the quota credit granted under earlier leaders has
+    /// expired (QU-3).
     opens_at: Time,
     accounts: BTreeMap<InodeId, QuotaCreditAccount>,
     counts: usize,
@@ -136,12 +139,13 @@ impl QuotaCreditAccount {
             0 => (quota.ceiling(), amount),
             lease if self.holders.contains_key(&lease) => (quota.limit(), Amount { bytes: 1, entries: 1 }),
             _ if self.holders.len() >= HOLDERS_MAX => (Amount::ZERO, RESERVE),
-            // Add a margin, because otherwise the first write would end the write delegation.
+            // Require a margin beyond the reserved credit, because otherwise the first write would end the
+            // write delegation.
             _ => (quota.limit(), RESERVE.plus(RESERVE.part(4))),
         }
     }
 
-    /// Books the requested credit, and returns the spare credit granted along with it.
+    /// Records the requested quota credit as granted, and returns the spare credit granted along with it.
     fn grant(&mut self, wanted: &pb::WantedCredit, until: Time, now: Time) -> Amount {
         let ends_at = Time((until.0 / STEP_NS).saturating_add(2).saturating_mul(STEP_NS));
         if wanted.lease != 0 {
@@ -158,7 +162,7 @@ impl QuotaCreditAccount {
             Amount::ZERO
         };
         self.book(ends_at, amount.plus(spare));
-        // Count ahead of time, so that writers do not have to wait for a count.
+        // Recount the tree's usage ahead of time, so that writers do not have to wait for a count.
         let has_ended = self.bookings.keys().next().is_some_and(|&until| until <= now);
         let is_half_used = !self.open().fits(limit.minus(count.used).part(2));
         self.is_due |=
@@ -179,16 +183,16 @@ impl QuotaCreditAccount {
 }
 
 impl QuotaKeeper {
-    /// Creates the keeper for a store that has been the leader since `leads_since`.
+    /// Creates the quota keeper for a registry replica that has been the leader since `leads_since`.
     pub fn new(leads_since: Time) -> QuotaKeeper {
         let opens_at = leads_since.saturating_add(CREDIT_LIFETIME + CLOCK_OFFSET_MAX);
         QuotaKeeper { opens_at, accounts: BTreeMap::new(), counts: 0 }
     }
 
-    /// Answers a request for credit. If this returns `None`, run the counts from [`QuotaKeeper::begin_count`] and
-    /// call it again.
+    /// Answers a request for quota credit. If this returns `None`, run the usage counts from
+    /// [`QuotaKeeper::begin_count`] and call this method again.
     ///
-    /// This store must have been confirmed as the leader at some moment after `confirmed`.
+    /// This replica must have been confirmed as the leader at some moment after `confirmed`.
     pub fn ask(&mut self, op: &pb::TakeCredit, confirmed: Time, now: Time) -> Option<pb::Credits> {
         if self.accounts.len() >= ACCOUNTS_MAX {
             self.accounts
@@ -218,15 +222,15 @@ impl QuotaKeeper {
         self.accounts.entry(InodeId(wanted.quota.unwrap_or_default().directory)).or_default()
     }
 
-    /// Expires the reserves of a lease immediately.
+    /// Expires a lease's reserved quota credit immediately.
     pub fn end_lease(&mut self, lease: u64, now: Time) {
         for until in self.accounts.values_mut().filter_map(|account| account.holders.get_mut(&lease)) {
             *until = now.min(*until);
         }
     }
 
-    /// Returns a directory that the caller must count, including every change up to `now`. The caller then
-    /// calls [`QuotaKeeper::end_count`].
+    /// Returns a directory whose usage the caller must count, including every change up to `now`. The caller
+    /// then calls [`QuotaKeeper::end_count`].
     pub fn begin_count(&mut self, op: &pb::TakeCredit, now: Time) -> Option<InodeId> {
         if now < self.opens_at || self.counts >= COUNTS_MAX {
             return None;
@@ -245,8 +249,8 @@ impl QuotaKeeper {
         None
     }
 
-    /// Records the result of a count. `found` is `None` if the count failed. A count that an earlier keeper
-    /// began is ignored.
+    /// Records the result of a usage count. `found` is `None` if the count failed. A count that an earlier
+    /// keeper began is ignored.
     pub fn end_count(&mut self, directory: InodeId, began: Time, found: Option<(pb::Quota, Amount)>) {
         let Some(account) = self.accounts.get_mut(&directory).filter(|it| it.counting == Some(began)) else {
             return;
@@ -272,8 +276,8 @@ impl Health {
     }
 }
 
-/// Returns the command that marks the cluster as having quotas in the map. Returns `None` if it is already
-/// marked, or if the cluster's level is too low.
+/// Returns the command that marks the cluster as having quotas in the cluster map. Returns `None` if it is
+/// already marked, or if the cluster's feature level is too low.
 ///
 /// # Errors
 /// If the table cannot be read.

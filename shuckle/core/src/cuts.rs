@@ -1,12 +1,12 @@
-//! Detects network cuts: hosts that are running but cannot reach each other (RG-30).
+//! Detects network partitions (cuts): hosts that are running but cannot reach each other (RG-30).
 //!
-//! There are two signs of a cut. First, a store reports the stores in its groups from which it receives
-//! nothing. Second, a daemon that cannot reach the registry's leader has its heartbeats forwarded, which is
-//! the only sign for a host that has only disks.
+//! There are two signs of a partition. First, a metadata daemon reports the peers in its consensus groups
+//! from which it receives nothing. Second, a daemon that cannot reach the registry's leader has its
+//! heartbeats forwarded, which is the only sign for a host that has only disks.
 //!
 //! A host that dies, hangs or starts shows the same signs for a few seconds. A sign therefore only counts
 //! once it has lasted for [`CUT_AFTER`] while both hosts kept sending heartbeats. A new leader has not
-//! observed any sign for that long, so it can only suspect a cut.
+//! observed any sign for that long, so it can only suspect a partition.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,15 +18,15 @@ use pb::registry_request::Op;
 use crate::health::Health;
 use crate::validate;
 
-/// How long a sign must last to count as a cut. A store that is silent for this long is offline, so a shorter
-/// silence is never mistaken for a cut.
+/// How long the signs of a network partition must last before it is reported. A daemon that is silent for
+/// this long counts as offline, so a shorter outage is never mistaken for a partition.
 const CUT_AFTER: Duration = STALE_AFTER;
-/// Maximum time for which a new leader suspects a cut. It first waits for heartbeats, then watches a sign for
-/// `CUT_AFTER`.
+/// Maximum time for which a new leader only suspects a network partition. It first waits for heartbeats, then
+/// watches the signs for `CUT_AFTER`.
 pub const SUSPECTING_MAX: Duration = STALE_AFTER.saturating_mul(3);
-/// Maximum number of cuts in the map.
+/// Maximum number of network partitions listed in the cluster map.
 const CUTS_MAX: usize = 64;
-/// Maximum number of cuts listed individually in a message.
+/// Maximum number of network partitions listed individually in a message.
 const NAMED_MAX: usize = 4;
 
 /// Consecutive heartbeats, each of which arrived before its daemon was considered offline.
@@ -87,27 +87,27 @@ impl Health {
         }
     }
 
-    /// Records that a heartbeat came directly from its daemon. This resets the streak, because a busy leader
-    /// misses some heartbeats, which are then forwarded.
+    /// Records that a heartbeat came directly from its daemon. This resets the daemon's streak of forwarded
+    /// heartbeats, because a busy leader misses some heartbeats, which are then forwarded.
     pub fn arrived_directly(&mut self, op: &Op) {
         if let Some((address, _)) = sender(op) {
             self.detours.0.remove(address);
         }
     }
 
-    /// Returns the sorted cuts for the map.
+    /// Returns the network partitions for the cluster map, sorted.
     pub(crate) fn cuts(&self, now: Time) -> Vec<pb::Cut> {
         self.signs(CUT_AFTER, now)
     }
 
-    /// Returns whether this leader sees signs of a cut but is too new to confirm it.
+    /// Returns whether this leader sees signs of a network partition but is too new to confirm it.
     pub(crate) fn suspects_cut(&self, now: Time) -> bool {
         now.since(self.started_at) < SUSPECTING_MAX
             && !self.signs(Duration::ZERO, now).is_empty()
             && self.cuts(now).is_empty()
     }
 
-    /// Returns the signs of cuts that have lasted for `time`.
+    /// Returns the pairs of hosts that have shown signs of a network partition for at least `time`.
     fn signs(&self, time: Duration, now: Time) -> Vec<pb::Cut> {
         let mut cuts: BTreeSet<(&str, &str)> = BTreeSet::new();
         for deaf in self.stores.keys().filter_map(|&id| self.heard(id, now)) {
@@ -138,8 +138,8 @@ fn sender(op: &Op) -> Option<(&String, &String)> {
     }
 }
 
-/// Describes the cuts, as in `h1 does not reach h2, h2 does not reach h1`. Returns `None` if the map has no
-/// cuts.
+/// Describes the network partitions, as in `h1 does not reach h2, h2 does not reach h1`. Returns `None` if
+/// the map lists none.
 pub fn words(map: &pb::ClusterMapReply) -> Option<String> {
     let named = map.cuts.iter().take(NAMED_MAX).map(|cut| format!("{} does not reach {}", cut.from, cut.to));
     let named = named.collect::<Vec<_>>().join(", ");

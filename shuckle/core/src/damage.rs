@@ -1,6 +1,6 @@
 //! The record of blocks that were reported as missing or corrupt (RG-45).
 //!
-//! From level 6 on, each such block has a row, and the row of its disk counts them. Below that level,
+//! From feature level 6 on, each such block has a row, and the row of its disk counts them. Below that level,
 //! [`crate::health`] keeps the reports in the leader's memory.
 
 use std::collections::BTreeMap;
@@ -38,7 +38,7 @@ pub(crate) fn counts(view: &dyn Table) -> Result<BTreeMap<BlockServiceId, usize>
     Ok(rows.map(|(id, row)| (id, row.bad_blocks as usize)).collect())
 }
 
-/// Returns the part of a report that would change the record.
+/// Returns the blocks of a report that would change the stored record of bad blocks.
 pub(crate) fn news(view: &dyn Table, op: &pb::ReportBlocks) -> Result<pb::ReportBlocks, TableError> {
     let mut disks = DiskRowCache::default();
     let mut blocks = Vec::new();
@@ -53,7 +53,7 @@ pub(crate) fn news(view: &dyn Table, op: &pb::ReportBlocks) -> Result<pb::Report
     Ok(pb::ReportBlocks { blocks })
 }
 
-/// Whether a janitor's request would change the record.
+/// Returns whether a janitor's request would change the stored record of bad blocks.
 pub(crate) fn is_changed_by(view: &dyn Table, op: &pb::ListBadBlocks) -> Result<bool, TableError> {
     for block in &op.forget {
         if is_recorded(view, block)? {
@@ -143,7 +143,7 @@ fn of_disk(view: &dyn Table, disk: BlockServiceId) -> Result<Vec<pb::BadBlock>, 
     Ok(blocks)
 }
 
-/// Removes the record of a disk that is forgotten.
+/// Removes the recorded bad blocks of a disk that is being forgotten.
 pub(crate) fn forget_disk(tx: &mut Tx<'_>, disk: BlockServiceId) -> Result<(), TableError> {
     of_disk(tx, disk)?.iter().try_for_each(|block| tx.delete(key(block)))
 }

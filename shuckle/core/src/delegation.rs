@@ -21,7 +21,7 @@ use crate::{schema, user_groups, users};
 const OWN_KEYS_MAX: usize = 16;
 const BASE32: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
 
-/// Fills in the fields that a limited caller is not allowed to choose.
+/// Fills in the fields that a caller who is not a cluster admin may not choose.
 pub(crate) fn bind(op: &mut Op, caller: &Caller) {
     match op {
         Op::ListAccessKeys(op) if op.user.is_empty() => op.user = caller.name().to_string(),
@@ -39,7 +39,7 @@ fn own_id(user: &str, asked: &str) -> String {
     ACCESS_KEY_PREFIX.chars().chain(digits).take(ACCESS_KEY_BYTES).collect()
 }
 
-/// Refuses key and grant operations that a limited caller is not allowed to perform.
+/// Refuses the access key and grant operations that this caller, who is not a cluster admin, may not perform.
 pub(crate) fn check(view: &dyn Table, op: &Op, caller: &Caller) -> Result<(), RequestAbort> {
     match op {
         Op::AddAccessKey(op) => check_new_key(view, &op.key.clone().unwrap_or_default(), caller),
@@ -53,8 +53,8 @@ pub(crate) fn check(view: &dyn Table, op: &Op, caller: &Caller) -> Result<(), Re
     }
 }
 
-/// Returns the caller's row, if the caller is named `name`. The id is compared too, because the caller's pass
-/// may be a few seconds older than a new user with the same name.
+/// Returns the caller's row, if the caller is named `name`. The id is compared too, because the caller's
+/// access token may have been issued a few seconds before a new user with the same name was added.
 fn check_own(view: &dyn Table, name: &str, caller: &Caller) -> Result<pb::UserRow, RequestAbort> {
     let row = if caller.user() == Some(name) { schema::user(view, name)? } else { None };
     let why =
@@ -111,8 +111,8 @@ fn check_grant(view: &dyn Table, op: &pb::SetGrant, caller: &Caller) -> Result<(
     Ok(())
 }
 
-/// Keeps only the grants that the caller may change. `areas` maps the top directory of each area to the areas
-/// that it lists.
+/// Keeps only the grants that the caller may change. `areas` maps the top directory of each access area to
+/// all the areas that this directory is in.
 pub fn managed_grants(mut all: pb::Grants, caller: &Caller, areas: &BTreeMap<u64, Vec<u64>>) -> pb::Grants {
     all.areas.retain(|area| {
         let listed = areas.get(&area.directory).map_or(&[][..], Vec::as_slice);

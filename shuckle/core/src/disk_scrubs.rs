@@ -12,7 +12,7 @@ use crate::history::events;
 use crate::machine::RequestAbort;
 use crate::{level, schema, validate};
 
-/// Starts a scrub from the beginning. It replaces an unfinished one.
+/// Starts a scrub of a disk from the beginning, replacing any unfinished scrub.
 pub(crate) fn start(row: &mut pb::BlockServiceRow, reason: pb::ScrubReason, time: Time) {
     if is_bucket(row.storage_class, &row.path) {
         return;

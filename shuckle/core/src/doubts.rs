@@ -1,5 +1,5 @@
-//! Detects doubts from heartbeats, and logs the commands that resolve them (RG-43, ADR 0085).
-//! [`eggs_rules::doubt`] defines which work is suspended in the meantime.
+//! Detects suspected clock jumps and restores (doubts) from heartbeats, and logs the commands that resolve
+//! them (RG-43, ADR 0085). [`eggs_rules::doubt`] defines which work is suspended in the meantime.
 
 use std::time::Duration;
 
@@ -26,10 +26,11 @@ const SET_BACK_MAX: Duration = Duration::from_secs(24 * 3600);
 /// Interval at which the current leader epoch is logged. It lets a bucket distinguish a running cluster from
 /// an image of the cluster that is older than this.
 const LEADER_EPOCH_INTERVAL: Duration = Duration::from_secs(300);
-/// Maximum number of stored fingerprints. The oldest are dropped first.
+/// Maximum number of stored data directory fingerprints. The oldest are dropped first.
 const FINGERPRINTS_MAX: usize = 64;
 
-/// This leader's in-memory state for doubts. Times are on the registry's monotonic clock.
+/// This leader's in-memory state for detecting clock jumps and restores. Times are on the registry's
+/// monotonic clock.
 #[derive(Debug, Default)]
 pub(crate) struct DoubtWatch {
     /// The current clock jump in seconds, and when it was first seen.
@@ -39,13 +40,14 @@ pub(crate) struct DoubtWatch {
     leader_epoch_recorded_at: Time,
 }
 
-/// Rounds to whole minutes, so that the map keeps its version.
+/// Converts nanoseconds to seconds, rounded to whole minutes so that small fluctuations do not change the
+/// cluster map's version.
 pub(crate) fn rounded_seconds(nanoseconds: i64) -> i64 {
     let seconds = nanoseconds / 1_000_000_000;
     (seconds + 30 * seconds.signum()) / 60 * 60
 }
 
-/// Returns whether the cluster automatically accepts a clock jump of `leap` seconds once it has settled.
+/// Returns whether the cluster automatically accepts a clock jump of `jump` seconds once it has settled.
 pub(crate) fn is_plausible(jump: i64) -> bool {
     let most = if jump > 0 { GAP_MAX } else { SET_BACK_MAX };
     jump.unsigned_abs() <= most.as_secs()
@@ -59,7 +61,7 @@ fn median<T: Ord + Copy>(values: impl Iterator<Item = T>) -> Option<T> {
 }
 
 impl Health {
-    /// Adds the doubts to an otherwise complete map.
+    /// Adds suspected clock jumps and restores (doubts) to an otherwise complete cluster map.
     pub(crate) fn add_doubts(&self, meta: &pb::RegistryMetaRow, map: &mut pb::ClusterMapReply) {
         let now = Time(map.now);
         let on_time = self.heard_stores(now).filter(|store| !clock_off(store.clock_offset));
@@ -103,7 +105,8 @@ impl Health {
     }
 
     /// Returns the next clock update to log. Downtime cannot be distinguished from a clock that is ahead, so
-    /// locks are extended by the longest such gap until a time service vouches for the clocks.
+    /// snapshot and object locks are extended by the longest such gap until a time service confirms the
+    /// clocks.
     fn next_clock_note(
         &mut self,
         view: &dyn Table,
@@ -133,8 +136,8 @@ impl Health {
         Ok((date != 0 || unconfirmed_ns != noted).then_some(pb::FollowClock { date, unconfirmed_ns }))
     }
 
-    /// Returns the command that logs the leader epoch, if one is due. It is only refreshed if there are
-    /// buckets, since only they need to know how long an epoch has lasted.
+    /// Returns the command that logs the leader epoch, if one is due. The epoch is refreshed only if there
+    /// are buckets, since only buckets need to know how long an epoch has lasted.
     fn next_leader_epoch(
         &mut self,
         view: &dyn Table,
@@ -198,8 +201,8 @@ impl Health {
     }
 }
 
-/// Returns whether none of the fingerprints is known, which means that the cluster is a copy. When hosts are
-/// moved or replaced one at a time, a known directory always remains.
+/// Returns whether none of the data directory fingerprints in `marks` is known, which means that the cluster
+/// is a copy. When hosts are moved or replaced one at a time, a known directory always remains.
 fn is_copy(meta: &pb::RegistryMetaRow, marks: &[u64]) -> bool {
     !meta.birthmarks.is_empty()
         && !marks.is_empty()
@@ -207,10 +210,10 @@ fn is_copy(meta: &pb::RegistryMetaRow, marks: &[u64]) -> bool {
 }
 
 impl SharedMap {
-    /// Refuses a purge while the cluster is in doubt.
+    /// Refuses a purge while a clock jump or restore is suspected.
     ///
     /// # Errors
-    /// `Conflict`, with a description of the doubt.
+    /// `Conflict`, with a description of the suspicion.
     pub fn check_purge(&self) -> Result<(), pb::Error> {
         let Some(doubt) = DestructiveWork::Purge.stopped_by(&self.whole) else { return Ok(()) };
         Err(conflict(format!(
@@ -278,7 +281,8 @@ pub(crate) fn record_leader_epoch(tx: &mut Tx<'_>, time: Time, is_new: bool) -> 
     })
 }
 
-/// Notifies followers that they may have data that the cluster has lost.
+/// Records that the cluster has lost changes, so that followers learn that they may have data that the
+/// cluster no longer has.
 pub(crate) fn note_loss(tx: &mut Tx<'_>, time: Time) -> Result<Reply, RequestAbort> {
     change(tx, |meta| {
         if meta.level >= LEVEL_0_5_0 {

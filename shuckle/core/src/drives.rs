@@ -103,7 +103,7 @@ pub(crate) fn mark_slow(disks: &mut [pb::BlockServiceInfo]) {
     }
 }
 
-/// Returns whether the rows of disks store their devices.
+/// Returns whether the feature level is high enough for disk rows to store device numbers.
 pub(crate) fn are_stored(view: &dyn Table) -> Result<bool, RequestAbort> {
     Ok(schema::meta(view)?.is_some_and(|meta| meta.level >= LEVEL_0_5_0))
 }

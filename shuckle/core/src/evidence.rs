@@ -8,8 +8,8 @@ use eggs_proto::{Time, flags, pb};
 
 use crate::disk_scrubs;
 
-/// In a cluster with fewer disks than this, a changed counter is logged with every heartbeat. Each multiple
-/// of this number adds one second of delay.
+/// Rate limit for logging the disks' rollback-detection counters. In a cluster with fewer disks than this, a
+/// changed counter is logged with every heartbeat. Each multiple of this number adds one second of delay.
 const DISKS_PER_SECOND: usize = 50;
 const COUNTER_LOGGED_WITHIN: Duration = Duration::from_secs(60);
 
@@ -17,7 +17,7 @@ fn has_returned(row: &pb::BlockServiceRow, report: &pb::BlockServiceReport) -> b
     flags::is_written_off(row.flags) && report.problem.is_empty() && !report.opening
 }
 
-/// Returns whether the disk was reopened with a lower counter than it reported before.
+/// Returns whether the disk was rolled back, that is, reopened with a lower counter than it reported before.
 pub(crate) fn went_back(before: Option<pb::DiskCounter>, now: Option<pb::DiskCounter>) -> bool {
     before
         .zip(now)
@@ -35,7 +35,8 @@ pub(crate) fn is_worth_logging(
     let pause = Duration::from_secs((disks / DISKS_PER_SECOND) as u64).min(COUNTER_LOGGED_WITHIN);
     let value = |counter: Option<pb::DiskCounter>| counter.map_or(0, |counter| counter.value);
     let has_counted = value(report.counter) > value(row.counter);
-    // The cluster stops counting as new once it has its first blocks.
+    // Log a disk's first blocks immediately, because the cluster stops counting as new once it has any
+    // blocks.
     let has_first_blocks = row.blocks == 0 && report.blocks > 0;
     has_returned(row, report) || has_first_blocks || has_counted && ago >= pause
 }
@@ -72,7 +73,8 @@ pub(crate) fn follow(
     Ok(())
 }
 
-/// Returns the newer counter. Heartbeats from the same opening of a disk may arrive out of order.
+/// Returns the newer of two readings of a disk's rollback-detection counter. Heartbeats that were sent since
+/// the disk was last opened may arrive out of order.
 pub(crate) fn latest(
     known: Option<pb::DiskCounter>,
     reported: Option<pb::DiskCounter>,

@@ -14,7 +14,7 @@ use crate::machine::{RequestAbort, conflict};
 use crate::validate::{PROBLEM_BYTES_MAX, STORES_MAX, counted_paths, text};
 use crate::{level, schema};
 
-/// Maximum number of exports. Each export has up to two snapshots with their own instants.
+/// Maximum number of exports. Each export has up to two snapshots, each at a separate instant.
 const EXPORTS_MAX: usize = 64;
 
 pub(crate) fn request(view: &dyn Table, op: &pb::ChangeExport) -> Result<Step, RequestAbort> {
@@ -80,7 +80,7 @@ fn added(
 ) -> Result<pb::Export, RequestAbort> {
     let pb::Export { directory, path, bucket, .. } = new;
     let same = all.iter().find(|known| known.directory == directory && known.bucket == bucket);
-    // No row has an outcome below `LEVEL_0_4_0`.
+    // Older replicas never take this branch, because no export row has an outcome below `LEVEL_0_4_0`.
     if let Some(foreign) = same.filter(|known| known.outcome() == pb::ExportOutcome::Foreign) {
         return Ok(pb::Export { id: foreign.id, directory, path, bucket, ..Default::default() });
     }

@@ -31,7 +31,7 @@ use crate::{Kind, Reason, State, View, away};
 /// Maximum number of items listed by name in a message. Further items are only counted.
 const NAMED_MAX: usize = 4;
 
-/// The kinds that [`of`] returns. Each has a series in the metrics, even while nothing is found.
+/// The kinds of findings that [`of`] returns. Each has a series in the metrics, even while nothing is found.
 pub const KINDS: &[Kind] = &[
     Kind::HostDown,
     Kind::HostWithoutVote,
@@ -237,8 +237,8 @@ pub fn of(map: &pb::ClusterMapReply) -> Vec<Finding> {
     if found.iter().all(|finding| !finding.affects_health() || finding.kind.is_planned()) {
         found.extend(network::new_leader(map, &hosts));
     }
-    // Exports are added only now, because they cause neither of the two findings above and must not hide
-    // them.
+    // Add export findings only now. An export problem causes neither an unknown spread nor a new leader, so
+    // it must not suppress those two findings.
     found.extend(map.exports_behind.iter().map(exports::behind));
     found.extend(lost_directories::find(map));
     found.extend(limits::find(map));

@@ -59,7 +59,7 @@ impl Health {
 }
 
 /// Returns the refusal for a disk that is still in use. Replicas store this reply, so its text must be
-/// identical in all versions of one level.
+/// identical in all releases of one feature level.
 pub(crate) fn still_in_use(id: BlockServiceId) -> String {
     format!("disk {id} is still in use: drain or remove it first (`eggsctl disk remove`)")
 }

@@ -1,7 +1,8 @@
-//! Grants, and the areas that they apply to (RG-35).
+//! Grants, and the access areas (directory trees) that they apply to (RG-35).
 //!
 //! Grants are stored in the row of their user or group. The first grant on a directory creates an area. When
-//! the last grant is revoked, the janitor clears the area. Shards know only the numbers of areas.
+//! the last grant is revoked, the janitor clears the area's marks from the tree. Shards know only the numbers
+//! of areas.
 
 use std::collections::BTreeSet;
 
@@ -17,12 +18,12 @@ use crate::health::{Step, log};
 use crate::machine::{RequestAbort, conflict, founding};
 use crate::{access, level, schema, user_groups, users, validate};
 
-/// Maximum number of areas. `ALL_GRANTS_MAX` limits the grants of all users together. All of them must fit in
-/// one reply.
+/// Maximum number of access areas. `ALL_GRANTS_MAX` limits the grants of all users together. All areas and
+/// grants must fit in one reply.
 pub(crate) const AREAS_MAX: usize = 4096;
 pub(crate) const ALL_GRANTS_MAX: u64 = 40_000;
 
-/// Returns the area for grants on `/`. It has no row, and no inodes are marked for it.
+/// Returns the access area for grants on `/`. It has no row, and no inodes are marked as belonging to it.
 fn whole() -> pb::Area {
     let path = b"/"[..].into();
     let state = AreaState::Marked.into();
@@ -33,8 +34,8 @@ fn area(view: &dyn Table, number: u64) -> Result<Option<pb::Area>, TableError> {
     if number == 0 { Ok(Some(whole())) } else { schema::area(view, number) }
 }
 
-/// Returns the area of a directory. An area that is being cleared is ignored, because some of its marks are
-/// already gone.
+/// Returns the access area whose top is `directory`. An area that is being cleared is ignored, because some
+/// of its inodes are no longer marked as belonging to it.
 pub(crate) fn area_of(view: &dyn Table, directory: u64) -> Result<Option<pb::Area>, TableError> {
     let mut all = [whole()].into_iter().chain(schema::areas(view)?);
     Ok(all.find(|area| area.directory == directory && area.state() != AreaState::Clearing))
@@ -57,7 +58,7 @@ pub(crate) fn request(view: &dyn Table, op: &pb::SetGrant) -> Result<Step, Reque
     Ok(log(Command::SetGrant(op.clone())))
 }
 
-/// Checks the janitor's report.
+/// Validates the janitor's report that it has finished marking, checking or clearing an access area.
 pub(crate) fn request_finish(view: &dyn Table, op: pb::FinishArea) -> Result<Step, RequestAbort> {
     level::reached(view, LEVEL_AREAS, "grants are")?;
     if op.checked != 0 {
@@ -94,7 +95,7 @@ pub(crate) fn set(tx: &mut Tx<'_>, time: Time, op: &pb::SetGrant) -> Result<Repl
     access::put(tx, &meta)
 }
 
-/// Changes the grants of a user or group, and updates the area. Returns the previous grant.
+/// Changes the grants of a user or group, and updates the access area. Returns the previous grant.
 pub(crate) fn change(
     tx: &mut Tx<'_>,
     meta: &mut pb::RegistryMetaRow,
@@ -141,8 +142,8 @@ fn check_room(
     Err(pb::Error { message, ..RegistryError::Malformed.bare() }.into())
 }
 
-/// Stores the area of a grant, creating it if needed, and returns its number. Repeating an existing grant
-/// causes the tree to be marked again.
+/// Stores the access area of a grant, creating it if needed, and returns its number. Repeating an existing
+/// grant causes the tree's inodes to be marked with the area again.
 fn keep(
     tx: &mut Tx<'_>,
     meta: &mut pb::RegistryMetaRow,
@@ -167,7 +168,8 @@ fn keep(
     Ok(area.number)
 }
 
-/// Subtracts revoked grants from the counts. The janitor then clears each area that has lost its last grant.
+/// Subtracts revoked grants from the grant counts. The janitor then clears each access area that has lost its
+/// last grant.
 pub(crate) fn release(
     tx: &mut Tx<'_>,
     meta: &mut pb::RegistryMetaRow,
@@ -194,8 +196,8 @@ pub(crate) fn finish(tx: &mut Tx<'_>, op: pb::FinishArea) -> Result<Reply, Reque
             if has_checks && area.state() == AreaState::Marking {
                 area.markings = area.markings.max(area.checked).saturating_add(1);
             } else if has_checks && op.checked == area.markings.max(1) {
-                // `markings` is 0 for an area created by 0.3.0. Only a check of the latest marking counts,
-                // because a check of an earlier one may have missed files.
+                // Only a check made after the tree was last marked counts, because an earlier check may have
+                // missed files. `markings` is 0 for an area created by 0.3.0.
                 area.checked = op.checked;
                 area.unchecked = op.unchecked;
             }
@@ -210,7 +212,8 @@ pub(crate) fn finish(tx: &mut Tx<'_>, op: pb::FinishArea) -> Result<Reply, Reque
 pub(crate) fn list(view: &dyn Table, op: &pb::ListGrants) -> Result<Reply, RequestAbort> {
     let mut role = UserRole::Unspecified;
     let (users, groups) = match (&op.user[..], op.user.strip_prefix(GROUP_PREFIX)) {
-        // The caller has the cluster secret, or runs the cluster.
+        // A caller without a user name has the cluster secret or runs the cluster, so it has no grants of its
+        // own.
         ("", _) if op.own => (Vec::new(), Vec::new()),
         ("", _) => (schema::users(view)?, schema::user_groups(view)?),
         (_, Some(group)) => (Vec::new(), vec![user_groups::find(view, group)?]),
@@ -277,7 +280,7 @@ pub(crate) mod tests {
         users::get_pass(table, &login(name)).unwrap().unwrap()
     }
 
-    /// Directory 0 is the root.
+    /// Returns the inode id of test directory `n`. Directory 0 is the root.
     pub(crate) fn directory(n: u64) -> u64 {
         InodeId::ROOT.0 + (n << 8)
     }
@@ -286,7 +289,8 @@ pub(crate) mod tests {
         pb::SetGrant { user: user.to_owned(), directory: directory(n), path: "/d".into(), role: role.into() }
     }
 
-    /// Returns the code of the error, or 0. A refusal must change nothing (RG-2).
+    /// Sets a grant, and returns the error code, or 0 on success. Asserts that a refusal changes nothing
+    /// (RG-2).
     pub(crate) fn grant(table: &mut MemoryTable, user: &str, n: u64, role: UserRole) -> u32 {
         let before = table.clone();
         let code = code(&apply(table, 5, Command::SetGrant(op(user, n, role))));
@@ -306,7 +310,7 @@ pub(crate) mod tests {
         );
     }
 
-    /// RG-35.
+    /// Tests invariant RG-35.
     #[test]
     fn access_area_lives_as_long_as_its_grants_and_its_number_is_not_reused() {
         use AreaState::{Clearing, Marked, Marking};
@@ -333,7 +337,7 @@ pub(crate) mod tests {
         assert_eq!(schema::meta(&table).unwrap().unwrap().grants, 2);
     }
 
-    /// AR-5.
+    /// Tests invariant AR-5.
     #[test]
     fn each_newly_marked_or_legacy_access_area_needs_its_own_shared_data_check() {
         let mut table = teams();
@@ -353,7 +357,7 @@ pub(crate) mod tests {
         assert_eq!(check(&mut table, 2), [2, 2]);
     }
 
-    /// RG-25.
+    /// Tests invariant RG-25.
     #[test]
     fn access_tokens_are_invalidated_when_a_right_is_revoked() {
         let mut table = teams();

@@ -1,7 +1,8 @@
-//! Handovers that users have requested from the janitor (ADR 0058).
+//! Handovers: requests from users for the janitor to replace one tree with another and transfer its settings
+//! (ADR 0058).
 //!
 //! The registry knows nothing about directories. It stores each request with the sender's permissions, and
-//! the janitor checks it.
+//! the janitor checks the request.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,11 +21,12 @@ use crate::health::{Health, Step, log};
 use crate::machine::{RequestAbort, conflict};
 use crate::{level, schema, settings};
 
-/// Maximum number of handovers. All rows must fit in one reply, and one user may have at most half of them.
+/// Maximum number of tree replacement requests (handovers). All rows must fit in one reply, and one user may
+/// have at most half of them.
 const HANDOVERS_MAX: usize = 128;
 const HANDOVER_BYTES_MAX: usize = 4 * PATH_BYTES_MAX;
-/// A row that is this old and not running counts as abandoned. Normally the sender removes its row once it
-/// has seen the result.
+/// A handover request that is this old and not running counts as abandoned. Normally the sender removes its
+/// request once it has seen the result.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
 
 /// Overwrites the user and grants in a request with the authenticated caller's.
@@ -68,7 +70,8 @@ pub(crate) fn unfinished(view: &dyn Table) -> Result<Vec<pb::Handover>, TableErr
     Ok(all)
 }
 
-/// Notifies a janitor of handovers in the heartbeat reply, which arrives sooner than its next map.
+/// Notifies a janitor of unfinished tree replacements (handovers) in the heartbeat reply, which arrives
+/// sooner than its next cluster map.
 pub(crate) fn announce(view: &dyn Table, mut step: Step) -> Result<Step, RequestAbort> {
     if let Step::Answer(Reply::Registered(answer)) = &mut step {
         answer.refresh_map = !unfinished(view)?.is_empty();

@@ -41,7 +41,8 @@ use crate::{
     validate,
 };
 
-/// A store that was silent for this long is replaced, unless the settings say otherwise.
+/// A metadata daemon that was silent for this long has its replicas moved elsewhere, unless the settings say
+/// otherwise.
 pub const REPLACE_AFTER: Duration = Duration::from_secs(300);
 /// Maximum number of bad blocks remembered for one block service. Further ones are only counted.
 pub const REPORTED_PER_SERVICE_MAX: usize = 1024;
@@ -55,7 +56,7 @@ const CAPACITY_PARTS: u64 = 16;
 #[derive(Debug, Clone, PartialEq)]
 #[expect(clippy::large_enum_variant, reason = "it is returned once and never stored, and programs match it")]
 pub enum Step {
-    /// Send this reply.
+    /// Send this reply without logging anything.
     Answer(Reply),
     /// Log this command, and send the state machine's reply.
     Log(pb::RegistryCommand),
@@ -69,7 +70,7 @@ pub struct Reported {
     pub at: Time,
 }
 
-/// The volatile half of the registry.
+/// The registry's in-memory state, which is learned from heartbeats and is not replicated.
 #[derive(Debug)]
 pub struct Health {
     pub(crate) started_at: Time,
@@ -85,12 +86,12 @@ pub struct Health {
     pub(crate) transactions: u32,
     pub(crate) slow_transactions: Vec<pb::TransactionInfo>,
     pub(crate) services: BTreeMap<BlockServiceId, ServiceHealth>,
-    /// Stores and disks that registered from a new address.
+    /// Metadata stores and disks that are waiting to register from a new address.
     pub(crate) claims: PendingClaims,
     pub(crate) detours: ForwardedHeartbeats,
-    /// The bad blocks that were reported below level 6. [`damage`] stores later ones.
+    /// The bad blocks that were reported below feature level 6. [`damage`] stores later ones.
     pub(crate) reports: BTreeMap<BlockServiceId, BadBlockReports>,
-    /// The disk at which the next list of reports begins.
+    /// The disk at which the next listing of reported bad blocks begins.
     pub(crate) reports_from: BlockServiceId,
     /// The number of blocks in all `reports`.
     remembered: usize,
@@ -106,20 +107,20 @@ pub struct Health {
     pub(crate) outlooks: Outlooks,
     pub(crate) backups: reports::BackupWatch,
     pub(crate) doubts: doubts::DoubtWatch,
-    /// The last level that was proposed for the log.
+    /// The last feature level that was proposed for the log.
     pub(crate) raising: u32,
-    /// When the current epoch began, or when this registry became the leader.
+    /// When the current access token epoch began, or when this registry became the leader.
     pub(crate) epoch_at: Time,
-    /// The epoch of the newest pass seen so far.
+    /// The epoch of the newest access token seen so far.
     pub(crate) epoch_seen: u64,
-    /// When each user was last issued a pass in this epoch, in the log's time.
+    /// When each user was last issued an access token in this epoch, in the log's time.
     pub(crate) uses: BTreeMap<String, Time>,
 }
 
 #[derive(Debug, Clone)]
 pub(crate) struct ServiceHealth {
     pub(crate) last_seen: Time,
-    /// When its row was last logged, or when its first heartbeat arrived.
+    /// When the disk's row was last logged, or when its first heartbeat arrived.
     logged_at: Time,
     pub(crate) address: String,
     pub(crate) host: String,
@@ -130,7 +131,8 @@ pub(crate) struct ServiceHealth {
     /// The disk's last report, without the key.
     pub(crate) report: pb::BlockServiceReport,
     pub(crate) level: u32,
-    /// The last counter that the disk has reported. It may be newer than the stored counter.
+    /// The last rollback-detection counter that the disk has reported. It may be newer than the stored
+    /// counter.
     counter: Option<pb::DiskCounter>,
 }
 
@@ -232,19 +234,19 @@ impl Health {
             Op::ForgetBlockServices(op) => self.forget_block_services(view, op, now),
             Op::PutPin(op) => pins::request(view, Command::PutPin(op.clone())),
             Op::DeletePin(op) => pins::request(view, Command::DeletePin(op.clone())),
-            // The shell checks purges with `list_pins`, after the other replicas have confirmed that this one
-            // is still the leader.
+            // The I/O shell checks purges with `list_pins`, after the other replicas have confirmed that this
+            // one is still the leader.
             Op::CheckPurge(_) => Err(RegistryError::Internal.with("the shell checks purges").into()),
             Op::AllowLock(op) => crate::locked::allow(view, op),
-            // The shell has already read the directories.
+            // The I/O shell has already checked the move by reading the directories from the shards.
             Op::AllowMove(_) => Ok(Step::Answer(Reply::Registered(pb::Registered::default()))),
             Op::ListPins(_) => Err(RegistryError::Internal.with("snapshots are read by `list_pins`").into()),
             Op::PauseCollection(op) if op.trusts_clock => self.trust_clock(view, now),
             Op::PauseCollection(op) => pins::request(view, Command::PauseCollection(*op)),
             Op::RegisterMount(op) => self.register_mount(op, None, now),
             Op::ListMounts(_) => Ok(Step::Answer(Reply::ListMounts(self.list_mounts(now)))),
-            // The shell issues passes with `get_pass`, after the other replicas have confirmed that this one
-            // is still the leader.
+            // The I/O shell issues access tokens with `get_pass`, after the other replicas have confirmed
+            // that this one is still the leader.
             Op::GetPass(_) | Op::PassOf(_) => {
                 Err(RegistryError::Internal.with("passes are made by `get_pass`").into())
             }
@@ -276,8 +278,9 @@ impl Health {
             Op::NoteChange(op) => audit::note(view, op),
             Op::ListUsers(_) => Ok(Step::Answer(Reply::ListUsers(self.list_users(view)?))),
             Op::Invite(op) => access::request(view, Command::Invite(op.clone())),
-            // The log's time is not known here. A shell that knows it calls `let_in` instead, and the check
-            // is repeated when the command is applied.
+            // The invitation's expiry cannot be checked here, because the log's time is unknown. A caller
+            // that knows that time uses `let_in` instead, and the check is repeated when the command is
+            // applied.
             Op::Join(op) => invitations::request(view, op, Time::ZERO),
             Op::ListCaches(op) => self.list_caches(view, op, now),
             Op::ChangeExport(op) => exports::request(view, op),
@@ -517,8 +520,8 @@ impl Health {
         Ok(registered())
     }
 
-    /// Returns the blocks of a report that replace no existing report and fit within a quarter of the limits
-    /// (RG-37).
+    /// Returns the blocks of a bad-block report that replace no existing report and fit within a quarter of
+    /// the limits on remembered bad blocks (RG-37).
     pub(crate) fn spare_reports(
         &self,
         view: &dyn Table,

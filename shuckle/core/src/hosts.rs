@@ -118,7 +118,7 @@ impl View<'_> {
     }
 }
 
-/// Whether a host with this offset must not lead.
+/// Returns whether a host's clock offset is too large for the host to lead a group.
 pub(crate) fn clock_off(offset_ns: i64) -> bool {
     u128::from(offset_ns.unsigned_abs()) > CLOCK_OFFSET_MAX.as_nanos()
 }

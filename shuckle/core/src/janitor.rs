@@ -1,7 +1,7 @@
 //! The registry's view of the janitor: its heartbeats, its jobs, and the blocks that it should check.
 //!
-//! The janitor's activity is known only from its heartbeats (RG-18). Jobs that users give it are stored
-//! (RG-19).
+//! The janitor's activity is known only from its heartbeats (RG-18). Jobs that users give it are stored in
+//! rows (RG-19).
 
 use std::collections::BTreeSet;
 
@@ -22,7 +22,8 @@ pub const BAD_BLOCKS_PER_REPLY: usize = 4096;
 const _: () = assert!(REPORTED_PER_SERVICE_MAX <= BAD_BLOCKS_PER_REPLY);
 
 impl Health {
-    /// RG-18: only the chosen janitor does jobs. Each janitor reads its role and its share from the map.
+    /// Handles a janitor's heartbeat. Only the active (chosen) janitor runs jobs (RG-18). Each janitor reads
+    /// its role and its share of the files from the cluster map.
     pub(crate) fn register_janitor(
         &mut self,
         view: &dyn Table,

@@ -9,10 +9,10 @@ use serde::Serialize;
 #[non_exhaustive]
 pub enum Kind {
     HostDown,
-    /// A host is down and has lost its votes, as after `eggsctl recover`.
+    /// A host is down and is no longer a voter in its groups, as after `eggsctl recover`.
     HostWithoutVote,
     ServiceDown,
-    /// A store reports a problem of its own.
+    /// A metadata daemon reports a problem of its own.
     StoreProblem,
     DrainingHost,
     DrainedHost,
@@ -25,7 +25,7 @@ pub enum Kind {
     LocalAddress,
     /// The machine running the check cannot reach a service.
     NotReached,
-    /// Groups wait for enough hosts.
+    /// Consensus groups have not been created yet, because there are not enough hosts.
     NotCreated,
     QuorumLost,
     NoLeader,
@@ -50,9 +50,9 @@ pub enum Kind {
     RepairStuck,
     DataLost,
     NoRedundancy,
-    /// Files would be lost with one failure domain.
+    /// Files would be lost if a single failure domain failed.
     Exposed,
-    /// Files may be exposed: they are still being counted.
+    /// Spans are still being counted, so it is unknown whether files depend on a single failure domain.
     SpreadUnknown,
     /// A policy needs more disks than there are, so its files cannot be written.
     TooFewDisks,
@@ -92,7 +92,7 @@ pub enum Kind {
     BackupIncomplete,
     /// The last `eggsctl backup verify` has failed.
     DrillFailed,
-    /// The cluster was restored, and waits for an admin to resume collection.
+    /// The cluster was restored, and waits for an admin to resume garbage collection.
     Restored,
     /// A host is checking its replicas after a start.
     CheckingShards,
@@ -109,7 +109,7 @@ pub enum Kind {
     /// Files without a `span` policy survive fewer losses than they should, until the janitor has re-encoded
     /// them.
     LowParity,
-    /// Files with an exact layout survive fewer losses than the drives would allow.
+    /// Files with a fixed (exact) layout survive fewer losses than the drives would allow.
     LayoutTooWide,
     /// The cluster has too few drives to survive one loss, or the number of losses that an admin has chosen.
     TooFewDrives,
@@ -127,8 +127,8 @@ pub enum Kind {
     /// A disk is an older copy of itself, or has more bad blocks than are recorded, and its scrub has not
     /// finished.
     DiskUnverified,
-    /// The cluster cannot meet its target without a disk that was written off, or that an earlier release has
-    /// closed.
+    /// The cluster cannot meet its redundancy target without a disk that was written off, or that an earlier
+    /// release took out of use.
     DiskNeeded,
     /// The drives allow more redundancy than the target asks for.
     ParityOffered,

@@ -1,7 +1,8 @@
-//! The level that the cluster switches to, and the stores that are too old for it (RG-21).
+//! Decides which feature level the cluster switches to, and refuses metadata daemons (stores) that are too
+//! old for it (RG-21).
 //!
-//! A store may go back to an older version until all stores have the new one. From then on, each store closes
-//! its data directory to older programs and reports that in its heartbeats ([`eggs_proto::level`]).
+//! A daemon may be downgraded until all daemons have the new version. From then on, each daemon makes its
+//! data directory unusable by older programs and reports that in its heartbeats ([`eggs_proto::level`]).
 
 use eggs_machine::{Table, TableError};
 use eggs_proto::limits::{LEVEL, LEVEL_0_4_0, LEVEL_PAST};
@@ -13,13 +14,14 @@ use crate::machine::RequestAbort;
 use crate::schema::kind_name;
 use crate::{access, machine, schema};
 
-/// Refuses a request until all hosts are upgraded, because older replicas do not know it and would not store
-/// what the others store. `what` names the unavailable feature, including its verb.
+/// Refuses a request until all hosts are upgraded, because older replicas do not know it and would diverge
+/// from the others. `what` names the unavailable feature, including its verb.
 pub(crate) fn upgraded(view: &dyn Table, what: &str) -> Result<(), RequestAbort> {
     reached(view, LEVEL_PAST, what)
 }
 
-/// Like `upgraded`, but for any level.
+/// Refuses a request until the cluster has reached feature level `level`. `what` is the same as for
+/// `upgraded`.
 pub(crate) fn reached(view: &dyn Table, level: u32, what: &str) -> Result<(), RequestAbort> {
     let meta = schema::meta(view)?.ok_or_else(machine::founding)?;
     if meta.level < level {
@@ -29,14 +31,15 @@ pub(crate) fn reached(view: &dyn Table, level: u32, what: &str) -> Result<(), Re
     Ok(())
 }
 
-/// Returns the meta row for a level 4 command. Below that level, fails with the same error as replicas that
-/// do not know the command.
+/// Returns the meta row for a command that needs feature level 4. Below that level, fails with the same error
+/// as replicas that do not know the command.
 pub(crate) fn meta_at_level_0_4_0(view: &dyn Table) -> Result<pb::RegistryMetaRow, RequestAbort> {
     let meta = schema::meta(view)?.filter(|meta| meta.level >= LEVEL_0_4_0);
     Ok(meta.ok_or_else(|| RegistryError::Malformed.with("command"))?)
 }
 
-/// Refuses a store that applies commands as an older version does, or may do so after its next start.
+/// Refuses a metadata daemon that applies commands as an older version does, or that could still be
+/// downgraded at its next start.
 pub(crate) fn check(level: u32, op: &pb::RegisterStore) -> Result<(), pb::Error> {
     let kind = kind_name(op.kind());
     let host = &op.host;
@@ -50,7 +53,8 @@ pub(crate) fn check(level: u32, op: &pb::RegisterStore) -> Result<(), pb::Error>
     if op.closed_below < level {
         let message =
             format!("the {kind} service of host {host} has to learn first that the cluster was upgraded");
-        // The store will close its directory a moment after it sees the map.
+        // The daemon will make its data directory unusable by older versions a moment after it sees the
+        // cluster map, and can then retry.
         return Err(pb::Error { message, ..RegistryError::MayStillRun.bare() });
     }
     Ok(())
@@ -82,15 +86,15 @@ impl Health {
         Ok(step)
     }
 
-    /// Returns the minimum level for stores. A new level already applies while the command that raises it is
-    /// in flight.
+    /// Returns the minimum feature level for metadata daemons. A new level already applies while the command
+    /// that raises it is in flight.
     pub(crate) fn level(&self, view: &dyn Table) -> Result<u32, TableError> {
         Ok(schema::meta(view)?.map_or(0, |meta| meta.level).max(self.raising))
     }
 
-    /// Returns the level to switch to, once all stores have reported that older programs cannot open their
-    /// directories. An offline store counts with its last report, since that fact is permanent. A store that
-    /// has never reported blocks the switch if it has a replica.
+    /// Returns the feature level to switch to, once all metadata daemons have reported that older programs
+    /// cannot open their data directories. An offline daemon counts with its last report, since that change
+    /// is permanent. A daemon that has never reported blocks the switch if it has a replica.
     pub(crate) fn raise(
         &mut self,
         view: &dyn Table,

@@ -17,12 +17,12 @@ use crate::pins::is_over;
 use crate::shared_map::routes;
 use crate::{delegation, grants, schema};
 
-/// A limited user cannot create more snapshots of a directory that has this many.
+/// A user who is authorized only by grants cannot create more snapshots of a directory that has this many.
 const SNAPSHOTS_OF_DIRECTORY_MAX: usize = 64;
 
 impl Health {
-    /// Like [`Health::request`], but for a limited user. `now` is on the monotonic clock. `time` is the log's
-    /// time, against which snapshots expire.
+    /// Like [`Health::request`], but for a limited user, whose cluster role does not allow the request. `now`
+    /// is on the monotonic clock. `time` is the log's time, against which snapshots expire.
     ///
     /// # Errors
     /// If the table fails.
@@ -52,8 +52,8 @@ impl Health {
     }
 }
 
-/// Returns an error if a limited user may not create another snapshot. Half of the snapshot capacity is
-/// reserved for users with a cluster role and for policies.
+/// Returns an error if a user who is authorized only by grants may not create another snapshot. Half of the
+/// snapshot capacity is reserved for users with a cluster role and for snapshot policies.
 fn lack_of_room(view: &dyn Table, directory: u64, time: Time) -> Result<Option<pb::Error>, TableError> {
     let mut pins = schema::pins(view)?;
     // The row of an expired snapshot stays until the next snapshot is made.
@@ -87,8 +87,9 @@ pub fn subject(view: &dyn Table, op: &Op) -> Result<u64, TableError> {
     })
 }
 
-/// Returns the effective caller for a request whose [`subject`] lists `areas`. That caller has its role in
-/// that directory everywhere, because the rows know only the top directories of areas.
+/// Returns the effective caller for a request whose [`subject`] directory is in the access areas `areas`. The
+/// caller's role in that directory becomes its cluster-wide role, because the registry's rows know only the
+/// top directories of areas.
 pub fn in_areas(caller: &Caller, areas: &[u64]) -> Caller {
     let mut inside = caller.clone();
     if let Caller::Known { role, .. } = &mut inside {
@@ -97,8 +98,8 @@ pub fn in_areas(caller: &Caller, areas: &[u64]) -> Caller {
     inside
 }
 
-/// Returns the reason why a limited user may not create or remove this snapshot, if any. A writer may remove
-/// only snapshots that it created.
+/// Returns the reason why a user who is authorized only by grants may not create or remove this snapshot, if
+/// any. A writer may remove only snapshots that it created.
 fn refusal(view: &dyn Table, op: &Op, caller: &Caller, time: Time) -> Result<Option<pb::Error>, TableError> {
     let removed = match op {
         Op::PutPin(_) => None,
@@ -126,7 +127,7 @@ fn is_maker(pin: &pb::Pin, caller: &Caller) -> bool {
 }
 
 /// Keeps only the snapshots of directories that the caller has grants on, and the snapshots that it created.
-/// This needs no shard.
+/// No shard is queried.
 ///
 /// # Errors
 /// If the table fails.
@@ -144,8 +145,8 @@ pub fn snapshots<T: Table + ?Sized>(
     Ok(all)
 }
 
-/// Keeps only the snapshots in the caller's areas and on the paths leading to them. `listed` maps each
-/// snapshot's directory to the areas that it lists.
+/// Keeps only the snapshots in the caller's access areas and on the paths leading to them. `listed` maps each
+/// snapshot's directory to the areas that it is in.
 pub fn covering(
     mut all: pb::ListPinsReply,
     caller: &Caller,
@@ -161,7 +162,8 @@ pub fn covering(
         {
             return true;
         }
-        // The caller must not learn who works above its areas.
+        // Hide the snapshot's creator, because the caller must not learn who works in the directories above
+        // its access areas.
         pin.maker.clear();
         if !pin.is_automatic() {
             pin.made_by.clear();

@@ -66,7 +66,8 @@ pub fn lock_text(all: &pb::ListPinsReply) -> Option<String> {
     longest_of(all).map(pb::Pin::lock_text).or_else(of_objects)
 }
 
-/// Handles [`pb::AllowLock`] after the shell has found the directory's policy.
+/// Handles [`pb::AllowLock`] after the I/O shell has verified that the directory has the `object-lock`
+/// policy.
 pub(crate) fn allow(view: &dyn Table, op: &pb::AllowLock) -> Result<Step, RequestAbort> {
     // A legal hold has no date, but the map must show that there are locks.
     let until = op.until.max(1);
@@ -97,7 +98,7 @@ pub(crate) fn raise_for_objects(tx: &mut Tx<'_>, until: u64) -> Result<Reply, Re
 pub(crate) fn note_search(tx: &mut Tx<'_>, op: pb::AllowLock) -> Result<Reply, RequestAbort> {
     let mut meta = meta_with_locks(&*tx)?;
     match (op.search(), std::mem::take(&mut meta.locked_during_search)) {
-        // Another search has ended first.
+        // Another search for the latest lock date has finished first, so ignore this result.
         (pb::LockSearch::Ends, 0) => {}
         (pb::LockSearch::Ends, asked) => meta.objects_locked_until = asked.max(op.until),
         (_, asked) => meta.locked_during_search = asked.max(1),
@@ -111,33 +112,35 @@ fn meta_with_locks(view: &dyn Table) -> Result<pb::RegistryMetaRow, RequestAbort
     Ok(meta.ok_or_else(|| RegistryError::Malformed.with("command"))?)
 }
 
-/// Builds the reply to [`pb::CheckPurge`] when only files are locked, which shards check themselves. The
-/// reply still names the lock, because ending a shared reference could destroy bytes that a locked file
-/// borrows. Such a reply must include the instants of all snapshots.
+/// Builds the reply to [`pb::CheckPurge`] when there are only object locks on files, which shards check
+/// themselves. The reply still names the lock, because releasing a reference to shared data could destroy
+/// bytes that a locked file uses. Such a reply must include the instants of all snapshots.
 pub fn with_object_locks(entries: &[pb::DeadEntry], all: &pb::ListPinsReply, lock: String) -> pb::PurgeCheck {
     let instants = all.pins.iter().map(|pin| pin.instant).collect::<BTreeSet<_>>();
     pb::PurgeCheck { lock, pinned: Vec::from_iter(instants), ..without_locks(entries, all.purge_fence) }
 }
 
-/// Builds the reply to [`pb::CheckPurge`] when no lock exists. An entry that dies after the fence could end
-/// up in a snapshot that is locked before the purge is applied (GC-14), so the reply reports it as not
-/// existing yet.
+/// Builds the reply to [`pb::CheckPurge`] when no lock exists. An entry that is deleted after `purge_fence`
+/// could end up in a snapshot that is locked before the purge is applied (GC-14), so the reply reports that
+/// entry as not existing yet.
 pub fn without_locks(entries: &[pb::DeadEntry], purge_fence: u64) -> pb::PurgeCheck {
     let later = entries.iter().filter(|entry| entry.died_at > purge_fence);
     let missing = |entry: &pb::DeadEntry| pb::Spared { entry: Some(entry.clone()), ..Default::default() };
     pb::PurgeCheck { spared: later.map(missing).collect(), ..Default::default() }
 }
 
-/// Returns the purpose of a request, if a lock can prevent a login from making it.
+/// Returns a description of the request if it requires the cluster secret while a snapshot or object lock is
+/// in effect.
 pub fn guarded(op: &Op) -> Option<&'static str> {
     match op {
         // A host that joins gets the cluster secret.
         Op::Invite(_) => Some("inviting a host"),
         // NO_READ and DECOMMISSIONED make the disk's blocks unavailable, and NO_WRITE stops repairs.
         Op::SetFlags(op) if op.set != 0 => Some("removing or flagging a disk that works"),
-        // A clock that is ahead would end the locks.
+        // Confirming a clock that is ahead would make the locks expire early.
         Op::PauseCollection(op) if op.trusts_clock => Some("confirming the clocks"),
-        // An unforced change keeps the group's number of replicas.
+        // Only a forced change is guarded, because an unforced change preserves the group's number of
+        // replicas.
         Op::SetReplicas(op) if op.force => Some("changing replicas by force"),
         // An export deletes objects, and a different spelling of an address could point it at the cluster's
         // own bucket.

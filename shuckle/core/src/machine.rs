@@ -180,7 +180,7 @@ fn found(tx: &mut Tx<'_>, time: Time, op: &pb::FoundCluster) -> Result<Reply, Re
     Ok(Reply::Hello(hello_of(row)))
 }
 
-/// Raises the cluster's level (RG-21).
+/// Raises the cluster's feature level (RG-21).
 fn raise_level(tx: &mut Tx<'_>, time: Time, op: pb::RaiseLevel) -> Result<Reply, RequestAbort> {
     let meta = schema::meta(tx)?.ok_or_else(founding)?;
     if op.level > meta.level {
@@ -208,7 +208,8 @@ fn pause_collection(tx: &mut Tx<'_>, op: pb::PauseCollection) -> Result<Reply, R
     let meta = schema::meta(tx)?.ok_or_else(founding)?;
     let mut row = pb::RegistryMetaRow { collection_paused: op.paused, ..meta };
     if !op.paused {
-        // The leader will log the current fingerprints next.
+        // Accept the current data directories by clearing their old fingerprints. The leader will log the
+        // current ones next.
         row.birthmarks.clear();
         backups::settings::end_review(tx, row.level)?;
     }
@@ -279,7 +280,8 @@ fn put_block_services(tx: &mut Tx<'_>, time: Time, op: &pb::PutBlockServices) ->
     Ok(Reply::Registered(pb::Registered::default()))
 }
 
-/// RG-3: an id belongs to one disk forever, and the key tells disks apart.
+/// Checks that a report comes from the disk that is known under its id. An id belongs to one disk forever,
+/// and the key tells disks apart (RG-3).
 pub(crate) fn same_disk(
     id: BlockServiceId,
     known: &pb::BlockServiceRow,
@@ -321,7 +323,7 @@ pub(crate) fn row_of(
     }
 }
 
-/// Adds a store, or changes its address. Its kind stays (RG-5).
+/// Adds a metadata store, or changes its address. A store's kind never changes (RG-5).
 fn put_store(tx: &mut Tx<'_>, time: Time, op: &pb::PutStore) -> Result<Reply, RequestAbort> {
     validate::store(op.id, op.kind, &op.host, &op.address)?;
     let id = StoreId(op.id);
@@ -359,7 +361,8 @@ pub(crate) fn same_kind(id: StoreId, known: &pb::StoreRow, kind: pb::StoreKind) 
     Err(conflict(format!("store {id} on host {} is a {was} store, not a {is} store", known.host)))
 }
 
-/// RG-12: forgets stores without replicas that another one of the same kind and host has replaced.
+/// Forgets each store that has no replicas and was replaced by a newer store of the same kind on the same
+/// host (RG-12).
 fn forget_replaced(tx: &mut Tx<'_>) -> Result<(), TableError> {
     let stores = schema::stores(tx)?;
     let mut newest: BTreeMap<(i32, &str), u64> = BTreeMap::new();
@@ -440,7 +443,8 @@ fn changed_group(
             row.membership = Some(membership.clone());
         }
     }
-    // RG-11: no store may create a group whose members have changed or are meant to change.
+    // Clear the founding members once the group's members have changed or are meant to change, so that no
+    // store creates the group again (RG-11).
     let wanted = row.wanted.as_ref().map_or(&[][..], |wanted| &wanted.voters);
     if row.membership.as_ref().is_some_and(|now| now.index > 0) || !same_set(wanted, &row.founding) {
         row.founding.clear();
@@ -497,7 +501,7 @@ pub(crate) fn conflict(message: String) -> pb::Error {
     pb::Error { message, ..RegistryError::Conflict.bare() }
 }
 
-/// RG-2, RG-20.
+/// Forgets either all of the given decommissioned disks or none (RG-2, RG-20).
 fn forget_block_services(tx: &mut Tx<'_>, op: &pb::ForgetBlockServices) -> Result<Reply, RequestAbort> {
     validate::forget_block_services(op)?;
     for id in op.block_services.iter().copied().map(BlockServiceId) {
@@ -515,7 +519,7 @@ fn forget_block_services(tx: &mut Tx<'_>, op: &pb::ForgetBlockServices) -> Resul
     Ok(Reply::Registered(pb::Registered::default()))
 }
 
-/// RG-19. Adds or ends a job, and returns it.
+/// Adds or ends a janitor job, and returns it (RG-19).
 fn put_job(tx: &mut Tx<'_>, time: Time, op: &pb::PutJob) -> Result<Reply, RequestAbort> {
     validate::put_job(op)?;
     if op.id != 0 {
@@ -557,7 +561,8 @@ fn no_job(id: u64) -> pb::Error {
     pb::Error { message: format!("there is no job {id}"), ..RegistryError::NotFound.bare() }
 }
 
-/// RG-19. The progress of jobs that were cancelled meanwhile is dropped.
+/// Stores the progress of janitor jobs (RG-19). The progress of jobs that were cancelled meanwhile is
+/// dropped.
 fn put_job_progress(tx: &mut Tx<'_>, op: &pb::PutJobProgress) -> Result<Reply, RequestAbort> {
     validate::job_progress(&op.jobs)?;
     for progress in &op.jobs {

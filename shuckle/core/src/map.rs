@@ -40,13 +40,15 @@ impl Health {
         }
         let rows = schema::stores(view)?;
         let mut unheard = rows.iter().any(|(id, _)| self.is_awaited(*id));
-        // A heartbeat may predate an election, including this leader's own.
+        // Keep waiting until each group's leader has reported. A store's heartbeat may predate an election,
+        // including the election of this registry leader.
         unheard |= groups.iter().any(|place| !place.voters.is_empty() && place.last_seen == 0);
         let stores = rows.into_iter().map(|(id, row)| {
             let (replicas, leaders) = replicas.get(&id.0).copied().unwrap_or_default();
             pb::StoreInfo { replicas, leaders, ..self.store_info(id, row, now) }
         });
-        // A host that sends heartbeats reports all of its disks.
+        // Find each host's latest heartbeat. A host that sends heartbeats reports all of its disks, so a disk
+        // that it omits is missing.
         let mut hosts: BTreeMap<&str, Time> = BTreeMap::new();
         for service in self.services.values() {
             let seen = hosts.entry(&service.address).or_default();
@@ -150,8 +152,8 @@ impl Health {
         let busy = leader.filter(|lead| lead.load.per_second() > 0);
         let membership = membership.unwrap_or_default();
         let wanted = row.wanted.unwrap_or_default();
-        // RG-11: hide the founders once the membership has changed. The row drops them too, once the
-        // heartbeat is logged.
+        // Hide the group's founding members once the membership has changed (RG-11). The row drops them too,
+        // once the heartbeat is logged.
         let unchanged = membership.index == 0 && same_set(&row.founding, &wanted.voters);
         pb::GroupPlace {
             group: u32::from(group.0),
@@ -188,8 +190,8 @@ impl Health {
             None => self.awaits_disk(&row, now),
         };
         let mut problem = health.map(|health| health.report.problem.clone()).unwrap_or_default();
-        // A restored disk that has not come back may be on any host. It is not marked as lost, because shards
-        // would then forget its garbage.
+        // After a restore, a disk that has not reported yet may be on any host. It is not marked as lost,
+        // because shards would then forget its garbage blocks.
         if !fresh && problem.is_empty() && Self::fresh(host_seen, now) && !row.key.is_empty() {
             "its host no longer has it".clone_into(&mut problem);
         }
@@ -197,8 +199,8 @@ impl Health {
         // space.
         let unheard = if fresh { row.capacity_bytes.saturating_sub(row.used_bytes) } else { 0 };
         let stale = if fresh { 0 } else { flags::STALE };
-        // A bucket is never marked as lost. Shards forget the garbage of lost disks, but a bucket comes back
-        // with its garbage.
+        // A bucket is never marked as lost. Shards forget the garbage blocks of lost disks, but a bucket
+        // still has its garbage when it comes back.
         let lost = match (is_bucket(row.storage_class, &row.path), problem.is_empty()) {
             (true, true) => flags::BUCKET,
             (true, false) => flags::BUCKET | flags::STALE,

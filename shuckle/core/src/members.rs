@@ -60,7 +60,8 @@ impl Health {
             });
             let is_new = now.since(self.started_at) < STALE_AFTER;
             if is_new && unheard && error.code == RegistryError::TooFewReplicas.code() {
-                // The refusal may be wrong, and a retry in a moment may succeed.
+                // Reply `Busy`, because a new leader may refuse only for lack of heartbeats, and a retry in a
+                // moment may succeed.
                 let what = format_args!(
                     "it became the leader a moment ago, and not all hosts have reported to it yet: {}",
                     error.message
@@ -91,7 +92,7 @@ struct MembershipCheck<'a> {
 }
 
 impl MembershipCheck<'_> {
-    /// Checks the conditions that apply even with force.
+    /// Checks the conditions for a replica change that apply even if the change is forced.
     fn possible(&self, wanted: &pb::WantedReplicas) -> Result<(), pb::Error> {
         validate::members(&wanted.voters, &[])?;
         for id in wanted.voters.iter().copied().map(StoreId) {
@@ -107,7 +108,7 @@ impl MembershipCheck<'_> {
         Ok(())
     }
 
-    /// Checks the conditions that force overrides.
+    /// Checks the conditions for a replica change that a forced change skips.
     fn safe(
         &self,
         wanted: &pb::WantedReplicas,

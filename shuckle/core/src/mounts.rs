@@ -42,7 +42,7 @@ struct ReportedMount {
     /// Whether the mount was unmounted. This is remembered for a while, since an earlier report may arrive
     /// late.
     has_ended: bool,
-    /// The sender, if it is a user without a role in the cluster.
+    /// The user who sent the report, if that user has no role in the cluster.
     limited: Option<Arc<str>>,
 }
 

@@ -1,7 +1,7 @@
-//! Skips the numbers that lost copies of the registry may have issued (BK-4).
+//! Skips the user, area and job numbers that lost copies of the registry may have issued (BK-4).
 //!
-//! Shards list areas by number, and passes identify users and areas by number. Issuing a number twice would
-//! hand out someone else's rights.
+//! Shards refer to access areas by number, and access tokens identify users and areas by number. Issuing a
+//! number twice would hand out someone else's rights.
 
 use eggs_machine::Tx;
 use eggs_proto::limits::LEVEL_0_4_0;
@@ -12,13 +12,14 @@ use pb::registry_reply::Result as Reply;
 use crate::machine::{RequestAbort, founding};
 use crate::schema;
 
-/// How many numbers are skipped. Each number costs a log entry, and no cluster issues this many. The value is
-/// round because users see job numbers.
+/// How many user, area and job numbers are skipped. Issuing a number costs a log entry, and no cluster issues
+/// this many. The value is round because users see job numbers.
 const SKIPPED: u64 = 1_000_000_000;
-/// Each restore since the backup may have been recovered a few times.
+/// How many numbers are skipped per restore. Each cluster that was restored since the backup may also have
+/// gone through `recover` a few times.
 const SKIPPED_PER_RESTORE: u64 = 10 * SKIPPED;
 
-/// Returns the encoded command. See [`pb::SkipNumbers`] for `restores`.
+/// Returns the encoded command that skips user, area and job numbers. See [`pb::SkipNumbers`] for `restores`.
 pub fn skip_command(restores: u32) -> bytes::Bytes {
     let command = Some(Command::SkipNumbers(pb::SkipNumbers { restores }));
     pb::RegistryCommand { command, ..Default::default() }.encode_to_vec().into()
@@ -34,8 +35,8 @@ pub(crate) fn skip(tx: &mut Tx<'_>, op: pb::SkipNumbers) -> Result<Reply, Reques
     for number in [&mut meta.users_added, &mut meta.areas_added, &mut meta.next_job] {
         *number = number.saturating_add(for_restores.max(SKIPPED));
     }
-    // After a restore, this invalidates every pass of the old cluster. After `recover`, passes stay valid,
-    // and the ports know the newest epoch.
+    // After a restore, raising the epoch invalidates every access token of the old cluster. After `recover`,
+    // tokens stay valid, and the daemons know the newest epoch.
     meta.epoch = meta.epoch.saturating_add(for_restores);
     tx.put(schema::META, meta.encode_to_vec())?;
     Ok(Reply::Registered(pb::Registered::default()))

@@ -1,9 +1,10 @@
-//! Snapshots: directories that can be read as they were at an instant, regardless of policies (RG-22).
+//! Snapshots: directories that can be read as they were at an instant, regardless of retention policies
+//! (RG-22).
 //!
-//! A snapshot is one row, however large the directory is. The collector reads all snapshots before it removes
-//! anything. It removes only what died before the oldest instant that a new snapshot can have, so neither has
-//! to wait for the other. A purge cannot wait that long, so it raises a fence, and no later snapshot of "now"
-//! is older than that fence (GC-14).
+//! A snapshot is one row, however large the directory is. The garbage collector reads all snapshots before it
+//! removes anything. It removes only entries that were deleted before the oldest instant that a new snapshot
+//! can have, so collection and snapshot creation never wait for each other. A purge cannot wait that long, so
+//! it raises a timestamp called the fence, and no later snapshot of "now" is older than that fence (GC-14).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -56,7 +57,8 @@ pub fn list_pins_by(view: &dyn Table, now: Time, date: Date) -> Result<pb::ListP
 }
 
 /// Returns the command, if any, that must be applied before snapshots are read for a purge of entries that
-/// died up to `until`. The command raises the fence to `now`, so that one command serves a whole tree.
+/// were deleted up to `until`. The command raises the purge fence (the earliest instant of a new snapshot of
+/// the present) to `now`, so that one command serves a whole tree.
 ///
 /// # Errors
 /// If the table cannot be read.
@@ -83,8 +85,9 @@ pub(crate) fn raise_fence(tx: &mut Tx<'_>, until: u64) -> Result<Reply, RequestA
     Ok(Reply::Registered(pb::Registered::default()))
 }
 
-/// Returns the date against which snapshots expire. No snapshot of a restored cluster expires before the
-/// review, because the restore may have run with a wrong clock, or in order to retrieve that snapshot.
+/// Returns the date against which snapshots expire. No snapshot of a restored cluster expires before an admin
+/// has reviewed the restore, because the restore may have run with a wrong clock, or in order to retrieve
+/// that snapshot.
 fn date_of_ends(view: &dyn Table, date: Date) -> Result<Date, TableError> {
     let has_level = schema::meta(view)?.is_some_and(|meta| meta.level >= LEVEL_0_5_0);
     let unreviewed = schema::backup_settings(view)?.unreviewed.filter(|_| has_level);
@@ -99,7 +102,7 @@ pub(crate) fn is_over(pin: &pb::Pin, now: Date) -> bool {
     pin.until != 0 && pin.until <= now.0
 }
 
-/// Checks a request about snapshots or collection.
+/// Checks a request about snapshots or garbage collection.
 pub(crate) fn request(view: &dyn Table, command: Command) -> Result<Step, RequestAbort> {
     upgraded(view, "snapshots and collection are")?;
     if let Command::PutPin(op) = &command {
@@ -167,8 +170,8 @@ pub(crate) fn put(tx: &mut Tx<'_>, now: Time, date: Date, op: pb::PutPin) -> Res
     Ok(Reply::Pin(pin))
 }
 
-/// Returns whether the snapshot belongs to an export that was removed. A round can outlast its export, and a
-/// snapshot that it creates then would never be removed.
+/// Returns whether the snapshot belongs to an export that was removed. An export run can continue after its
+/// export is removed, and a snapshot that the run then creates would never be deleted.
 fn is_of_removed_export(view: &dyn Table, pin: &pb::Pin) -> Result<bool, TableError> {
     Ok(pin.is_of_export() && !schema::exports(view)?.iter().any(|export| export.has_pin(pin)))
 }
@@ -178,7 +181,8 @@ pub(crate) fn delete(tx: &mut Tx<'_>, now: Date, op: &pb::DeletePin) -> Result<R
         let message = format!("the directory has no snapshot {}", op.name);
         return Err(pb::Error { message, ..RegistryError::NotFound.bare() }.into());
     };
-    // The leader cannot check this earlier: the snapshot may be in the log, and not yet applied.
+    // Check the lock when the command is applied. The leader cannot check it earlier, because the snapshot
+    // may be in the log but not yet applied.
     if locked::holds(&pin, lock_date(tx, now)?) && !op.breaks_lock {
         let message = format!("permission denied: {}", pin.lock_text());
         return Err(pb::Error { message, ..RegistryError::Unauthorized.bare() }.into());

@@ -125,9 +125,9 @@ struct PlannedGroup {
     /// The number of voters that the group should have. An admin may have forced a lower number.
     replicas: usize,
     few: bool,
-    /// Whether an admin chose the leader, which excludes it from balancing.
+    /// Whether an admin chose the group's leader, which excludes that leader from balancing.
     leader_chosen: bool,
-    /// Whether the group has a leader, which is needed to change it.
+    /// Whether the group has a leader, without which its members cannot be changed.
     led: bool,
     /// Whether the group's current members are its wanted members.
     settled: bool,
@@ -276,7 +276,7 @@ impl PlacementPlan {
 
     fn set_preferred(&mut self, at: usize, preferred: StoreId) {
         let before = std::mem::replace(&mut self.groups[at].preferred, preferred);
-        // The store that an admin chose can no longer lead.
+        // The store that an admin chose as leader can no longer lead, so drop that choice.
         self.groups[at].leader_chosen = false;
         self.groups[at].changed = true;
         *self.leads.entry(preferred).or_default() += 1;
@@ -331,8 +331,8 @@ impl PlacementPlan {
                 if urgent != (short || group.voters.iter().any(lost)) {
                     continue;
                 }
-                // A group that is already changing is exempt from the limit, since it only gets a different
-                // target.
+                // A group whose members are already changing is exempt from the limit on concurrent changes,
+                // since it only gets different wanted members.
                 if group.settled && moving >= CHANGES_AT_ONCE {
                     continue;
                 }
@@ -364,7 +364,7 @@ impl PlacementPlan {
         }
         let mut voters = self.fill(group, keep);
         let enough = group.replicas.min(group.voters.len());
-        // A separate host is better than one that has a replica already.
+        // Prefer a store on a host that has no replica of this group yet.
         for shared in [false, true] {
             for &id in &doubtful {
                 let taken = voters.iter().any(|&other| self.host(other) == self.host(id));

@@ -3,7 +3,8 @@
 
 use eggs_proto::pb;
 
-/// Returns whether the janitor has yet to finish a round of spreading, below level 3.
+/// Returns whether the janitor has yet to finish a round of spreading blocks across failure domains. Used
+/// below feature level 3.
 ///
 /// Older daemons reveal this only in the task's text. A 0.2.0 registry drops `round_owed`. A 0.2.0 janitor
 /// never sets it, and its byte counts do not help: after one failed move they stay below their total until

@@ -21,7 +21,7 @@ pub enum Emptying<'a> {
     Empty,
     /// A janitor is draining the disk.
     Going(&'a pb::JanitorTask),
-    /// No janitor has begun.
+    /// No janitor has begun draining the disk.
     Waiting,
 }
 
@@ -77,7 +77,7 @@ pub fn lost_spans(map: &pb::ClusterMapReply) -> u64 {
     on_disks.saturating_add(elsewhere).max(recorded.into())
 }
 
-/// Returns the janitor's report about collection as a whole.
+/// Returns the janitor's report about garbage collection as a whole.
 pub fn collection(map: &pb::ClusterMapReply) -> Option<&pb::JanitorTask> {
     map.janitor.as_ref()?.tasks.iter().find(|task| task.kind() == JanitorTaskCollect && task.about == 0)
 }
@@ -127,7 +127,8 @@ pub fn progress(task: &pb::JanitorTask) -> String {
 }
 
 /// Returns the number of spans with two blocks on one disk or in one failure domain, and the total number of
-/// spans with blocks. Below level 3 the janitor counts them, and this returns `None` until it has.
+/// spans with blocks. Below feature level 3 the janitor counts the spans, and the result is `None` until it
+/// has done so.
 pub fn under_spread(map: &pb::ClusterMapReply) -> Option<(u64, u64)> {
     if let Some(spans) = Spans::of(map) {
         return Some((spans.crowded.saturating_add(spans.exposed), spans.all));

@@ -1,8 +1,8 @@
 //! Builds the registry of a new cluster from the rows of a backup (RG-39).
 //!
-//! The backup's rows were read shortly after the cut of the shards. They may therefore name directories that
-//! the shards do not have, just as after a removal, and the shards may lack work that the rows record as
-//! finished.
+//! The registry's rows were read shortly after the instant at which the shards were backed up. The rows may
+//! therefore name directories that the shards do not have, just as after a removal, and the shards may lack
+//! work that the rows record as finished.
 
 use bytes::Bytes;
 use eggs_machine::hash::StateHash;
@@ -19,7 +19,7 @@ use crate::numbers::skip_command;
 use crate::schema::{self, RowKind, decode};
 use crate::{groups_of, kind_name, replicas, users, validate};
 
-/// The new cluster. It has one host, which is the only voter of all groups.
+/// Describes the cluster that a restore creates. It has one host, which is the only voter of all groups.
 #[derive(Debug, Clone)]
 pub struct Restored {
     pub cluster: ClusterId,
@@ -36,7 +36,8 @@ pub struct Restored {
     /// Whether the old cluster secret is still used. If not, the rows of logins and access keys are kept, but
     /// grant no access (RG-27).
     pub has_old_secret: bool,
-    /// This field and the next two are the same as in [`pb::BackupSettings`].
+    /// The latest backup that has changes which the restored cluster lacks, if any. This field and the next
+    /// two are the same as in [`pb::BackupSettings`].
     pub newer: Option<pb::NewerBackup>,
     pub is_read_only: bool,
     pub skipped_blocks: Vec<pb::BlockIdRange>,
@@ -144,7 +145,8 @@ fn meta(backup: &MemoryTable) -> Result<pb::RegistryMetaRow, TableError> {
 /// new kind must be listed here.
 fn carried_over(kind: RowKind, value: &Bytes, cut: Time) -> Result<Option<Bytes>, TableError> {
     let value = match kind {
-        // The shards may lack marks that were made after the cut.
+        // Mark the access area's tree again, because the shards may lack marks that were made after they were
+        // backed up.
         RowKind::Area => {
             let mut area: pb::Area = decode(value, "area row")?;
             if area.state() == pb::AreaState::Marked {
@@ -152,14 +154,15 @@ fn carried_over(kind: RowKind, value: &Bytes, cut: Time) -> Result<Option<Bytes>
             }
             area.encode_to_vec().into()
         }
-        // A snapshot taken after the cut shows the files as of the cut, so it gets that instant. It must not
-        // be dropped, because no later backup was made if no file has changed since.
+        // A snapshot taken after the shards were backed up (`cut`) shows the files as of that backup, so it
+        // gets the backup's instant. It must not be dropped, because no later backup was made if no file has
+        // changed since.
         RowKind::Pin => {
             let pin: pb::Pin = decode(value, "snapshot row")?;
             pb::Pin { instant: pin.instant.min(cut.0), ..pin }.encode_to_vec().into()
         }
-        // The export has no owner and no snapshots, so its first round claims the bucket and compares all of
-        // it.
+        // The restored export has no owner and no snapshots, so its first run takes ownership of the bucket
+        // and compares all of its contents.
         RowKind::Export => {
             let export: pb::Export = decode(value, "export row")?;
             pb::Export { complete_at: export.complete_at.min(cut.0), ..export }.encode_to_vec().into()
@@ -186,10 +189,12 @@ fn new_meta(old: pb::RegistryMetaRow, cluster: ClusterId, now: Time) -> pb::Regi
     pb::RegistryMetaRow {
         cluster_id: Bytes::copy_from_slice(&cluster.0),
         replicas: 1,
-        // The hosts' settings may have outlived their metadata, and still contain the original number.
+        // Keep the original number of replicas, because the hosts' settings may have outlived their metadata
+        // and still contain that number.
         replicas_at_first: replicas::at_first(&old),
         collection_paused: true,
-        // The backup's fence may be older than its purges (GC-14).
+        // Raise the purge fence to now, because the fence in the backup may be older than the purges that the
+        // backup contains (GC-14).
         purge_fence: now.0,
         ..old
     }
@@ -213,7 +218,8 @@ fn new_settings(old: pb::BackupSettings, restored: &Restored) -> pb::BackupSetti
     }
 }
 
-/// Adds the stores, and the groups that they already hold. No store creates these groups (RG-11).
+/// Adds the restored host's stores, and the groups whose replicas they already have. No store creates these
+/// groups (RG-11).
 fn add_host(tx: &mut Tx<'_>, restored: &Restored) -> Result<(), TableError> {
     validate::host(&restored.host).map_err(|error| TableError(error.message))?;
     for kind in [StoreShuckle, StoreCrossdir, StoreShard] {

@@ -1,9 +1,9 @@
-//! Computes the current fault tolerance from the map: how many arbitrary hosts or disks may fail while every
-//! file stays readable (RG-28).
+//! Computes the current fault tolerance from the cluster map: how many arbitrary hosts or disks may fail
+//! while every file stays readable (RG-28).
 //!
-//! The shards count spans by shape, and a shape does not say which disks a span is on. A missing disk
-//! therefore counts against every span, so the result may be too low, but never too high. Disks that share a
-//! physical device are handled in `devices`.
+//! The shards count spans by their layout and spread (shape), and a shape does not say which disks a span is
+//! on. A missing disk therefore counts against every span, so the result may be too low, but never too high.
+//! Disks that share a physical device are handled in `devices`.
 
 mod devices;
 
@@ -24,11 +24,11 @@ const NAMED_MAX: usize = 4;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Safety {
     pub spare: Result<Spare, Unknown>,
-    /// Set whenever `spare` is known.
+    /// The fault tolerance in terms of physical devices. Set whenever `spare` is known.
     pub devices: Option<Devices>,
     /// Failure domains whose loss would destroy files, each with the number of files, largest first.
     pub needed: Vec<(String, u64)>,
-    /// `None` below level 3.
+    /// The span counts, or `None` below feature level 3.
     pub spans: Option<Spans>,
 }
 
@@ -45,9 +45,9 @@ pub struct Spare {
 /// The reason why the fault tolerance is unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unknown {
-    /// The cluster is below level 3, where shards do not count spans.
+    /// The cluster is below feature level 3, so shards do not count spans.
     Upgrade,
-    /// This many shards have no leader, or are still counting.
+    /// This many shards have no leader, or are still counting their spans.
     Shards(u32),
 }
 
@@ -57,13 +57,13 @@ pub struct Spans {
     pub all: u64,
     /// Under-spread spans that still survive the loss of any failure domain, or that have no parity.
     pub crowded: u64,
-    /// Under-spread spans that would be lost with one failure domain.
+    /// Under-spread spans that would be lost if a single failure domain failed.
     pub exposed: u64,
     pub without_parity: u64,
 }
 
 impl Spans {
-    /// Counts the spans in the map. Returns `None` below level 3.
+    /// Counts the spans in the cluster map. Returns `None` below feature level 3.
     pub fn of(map: &pb::ClusterMapReply) -> Option<Spans> {
         let sum = |counts: fn(&pb::Shape) -> bool| {
             shapes(map)
@@ -94,13 +94,14 @@ impl Safety {
         Safety { spare, devices, needed: needed(map), spans: Spans::of(map) }
     }
 
-    /// Returns the devices if fewer devices than disks may fail. Devices are then reported instead of disks.
+    /// Returns the physical devices if the cluster tolerates fewer device failures than disk failures.
+    /// Devices are then reported instead of disks.
     pub fn shared_devices(&self) -> Option<&Devices> {
         let disks = self.spare.ok()?.disks;
         self.devices.as_ref().filter(|devices| devices.spare < disks)
     }
 
-    /// Returns remarks about shared devices and metadata replicas that qualify the numbers.
+    /// Returns remarks about shared devices and metadata replicas that qualify the reported fault tolerance.
     fn remarks(&self) -> Vec<String> {
         let (Ok(spare), Some(devices)) = (self.spare, &self.devices) else { return Vec::new() };
         let shared = self.shared_devices().filter(|devices| !devices.has_everything);
@@ -134,23 +135,24 @@ impl fmt::Display for Safety {
         }
         let without = self.spans.map(|spans| spans.without_parity).filter(|&spans| spans > 0);
         let without = without.map(|spans| format!("{} no parity", count(spans, "span has", "spans have")));
-        // The shards count files as if no disk were missing.
+        // The number of files is only a lower bound, because the shards count files as if no disk were
+        // missing.
         let at_least = if self.spare.is_ok_and(|spare| spare.disks == Some(0)) { "at least " } else { "" };
         let needed = needed_words(&self.needed).map(|words| format!("{at_least}{words}"));
         [needed, without].into_iter().flatten().chain(self.remarks()).try_for_each(|why| write!(f, "; {why}"))
     }
 }
 
-/// Returns whether the counts include all spans certified up to `since` on the registry's clock, and the
-/// shards place new blocks according to this map. This is always true for a single drive, where nothing
-/// depends on it.
+/// Returns whether the span counts include all spans certified up to `since` on the registry's clock, and the
+/// shards place new blocks according to this map. Always true for a cluster with a single drive, where
+/// neither makes a difference.
 pub fn is_current(map: &pb::ClusterMapReply, since: Time) -> bool {
     let has_drives = map.block_services.windows(2).any(|pair| pair[0].drive() != pair[1].drive());
     !(has_choice(map) || has_drives) || map.spans.as_ref().is_none_or(|spans| spans.counted_at >= since.0)
 }
 
-/// Describes the files that are exposed although the disks allow a better placement. A cluster that cannot do
-/// better is healthy.
+/// Describes the files that depend on a single failure domain although the disks allow a better placement. A
+/// cluster that cannot do better is healthy.
 pub fn exposed(map: &pb::ClusterMapReply) -> Option<String> {
     let hardware = Hardware::of(map);
     let is_avoidable = |shape: &pb::Shape| {
@@ -171,7 +173,8 @@ pub fn awaiting_parity(map: &pb::ClusterMapReply) -> u64 {
     shapes(map).filter(|(shape, _)| awaits(shape)).map(|(_, spans)| spans).fold(0, u64::saturating_add)
 }
 
-/// Whether fitted spans would be lost with a failure domain, and the janitor can change that.
+/// Returns whether spans with an automatically chosen layout would be lost with a single failure domain, and
+/// the janitor can fix that.
 fn can_survive_domain(shape: &pb::Shape, hardware: &Hardware, map: &pb::ClusterMapReply) -> bool {
     if shape.spare_domains() > 0 || !shape.is_fitted() {
         return false;
@@ -254,9 +257,9 @@ fn spare(map: &pb::ClusterMapReply) -> (Spare, Devices) {
     (spare, devices)
 }
 
-/// Returns the least parity that a new fitted span would get beside the existing ones, or `u32::MAX` if there
-/// are none. A writer, or the janitor during a drain, can store such a span at any moment, and the shards'
-/// counts show it only later.
+/// Returns the least parity that a new span with an automatically chosen layout would get in the disk pools
+/// of the existing such spans, or `u32::MAX` if there are none. A writer, or the janitor during a drain, can
+/// store such a span at any moment, and the shards' counts show it only later.
 fn parity_of_new_spans(map: &pb::ClusterMapReply) -> u32 {
     let hardware = Hardware::of(map);
     let parity_min = policy::fitting(&policy::of_root(map)).map_or(0, |fitting| fitting.parity_min);
@@ -325,12 +328,13 @@ fn metadata_hosts(map: &pb::ClusterMapReply) -> u32 {
     map.groups.iter().map(spare).min().unwrap_or(0)
 }
 
-/// Returns, for each failure domain, the number of disks of a class that spreading can use.
+/// Returns, for each failure domain, the number of disks of a storage class that blocks can be spread to.
 fn room(map: &pb::ClusterMapReply, class: u32) -> Vec<u32> {
     places(map, class, |disk| disk.id)
 }
 
-/// Like `room`, but disks with the same `place` count as one.
+/// Counts the usable disks of a storage class in each failure domain, like `room`, but disks for which
+/// `place` returns the same value count as one.
 fn places(map: &pb::ClusterMapReply, class: u32, place: fn(&pb::BlockServiceInfo) -> u64) -> Vec<u32> {
     let takes = |disk: &&pb::BlockServiceInfo| {
         disk.storage_class == class

@@ -102,7 +102,7 @@ pub fn groups_of(kind: StoreKind) -> impl DoubleEndedIterator<Item = GroupId> + 
         StoreKind::StoreShard => 0..=SHARDS - 1,
         StoreKind::StoreCrossdir => GroupId::CROSSDIR.0..=GroupId::CROSSDIR.0,
         StoreKind::StoreShuckle => GroupId::SHUCKLE.0..=GroupId::SHUCKLE.0,
-        // Empty.
+        // An empty range, because this kind has no groups.
         StoreKind::StoreUnspecified => RangeInclusive::new(1, 0),
     };
     range.map(GroupId)
@@ -301,7 +301,7 @@ pub(crate) fn area(table: &dyn Table, number: u64) -> Result<Option<pb::Area>, T
     get(table, &area_key(number), "area row")
 }
 
-/// Returns all areas, sorted by number.
+/// Returns all access areas, sorted by number.
 pub(crate) fn areas(table: &dyn Table) -> Result<Vec<pb::Area>, TableError> {
     values(table, AREAS, "area row")
 }

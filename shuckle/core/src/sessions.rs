@@ -30,8 +30,8 @@ impl WriteId {
         }
     }
 
-    /// Returns the id under which the log remembers the reply to `op`. No replies are remembered below level
-    /// 3.
+    /// Returns the id under which the log remembers the reply to `op`. No replies are remembered below
+    /// feature level 3.
     ///
     /// The reply to a `Join` reveals the cluster secret, and a retry is answered without checking its
     /// operation. The session in the log is therefore a hash, keyed with `secret`, that also covers the

@@ -12,8 +12,8 @@ use crate::health::{Health, Step};
 use crate::machine::RequestAbort;
 use crate::{handovers, schema};
 
-/// An index of the rows by directory, so that a request does not have to read them all. It is valid until the
-/// next entry is applied.
+/// An index of the registry's settings rows by directory, so that a request does not have to read them all.
+/// It is valid until the next log entry is applied.
 #[derive(Debug, Default)]
 pub(crate) struct SettingsIndex {
     /// The group's clock when the index was built. Every applied entry advances that clock.
@@ -106,13 +106,14 @@ fn snapshots(view: &dyn Table) -> Result<impl Iterator<Item = pb::Pin> + use<>, 
     Ok(schema::pins(view)?.into_iter().filter(|pin| !pin.is_of_export()))
 }
 
-/// Returns the share links that count as settings. Links to a past instant are left out, because history has
-/// no successor.
+/// Returns the share links that count as directory settings. Links to a past instant are left out, because a
+/// directory's history is not transferred to the directory that replaces it.
 fn share_links(view: &dyn Table) -> Result<impl Iterator<Item = pb::ShareLink> + use<>, TableError> {
     Ok(schema::share_links(view)?.into_iter().filter(|link| link.at == 0))
 }
 
-/// Atomically transfers all settings of the given directories to their successors.
+/// Atomically transfers all settings of the given directories to the directories that replace them
+/// (successors).
 pub(crate) fn rebind(tx: &mut Tx<'_>, op: &pb::Successors) -> Result<(), TableError> {
     let successors = op.successors.iter().map(|pair| (pair.old, pair.new)).collect::<BTreeMap<_, _>>();
     Setting::ALL.into_iter().try_for_each(|setting| rebind_kind(tx, setting, &successors))
@@ -121,12 +122,13 @@ pub(crate) fn rebind(tx: &mut Tx<'_>, op: &pb::Successors) -> Result<(), TableEr
 fn rebind_kind(tx: &mut Tx<'_>, setting: Setting, successors: &BTreeMap<u64, u64>) -> Result<(), TableError> {
     match setting {
         Setting::Grants => {
-            // A directory is the top of one area at most.
+            // A directory is the top of at most one access area.
             let mut tops = granted_areas(tx)?.map(|area| area.directory).collect::<BTreeSet<_>>();
             for area in granted_areas(tx)? {
                 let Some(&directory) = successors.get(&area.directory) else { continue };
                 if tops.insert(directory) {
-                    // An area that was made during the handover has no marks in the new tree yet.
+                    // Mark the new tree again, because an access area that was created while the tree was
+                    // being replaced has no marks in it yet.
                     let state = pb::AreaState::Marking.into();
                     tx.put(
                         schema::area_key(area.number),
@@ -162,7 +164,8 @@ fn rebind_kind(tx: &mut Tx<'_>, setting: Setting, successors: &BTreeMap<u64, u64
                 tx.put(schema::share_link_key(link.id), pb::ShareLink { directory, ..link }.encode_to_vec())?;
             }
         }
-        // Shards store the first three kinds, and a mount finds its new directory by itself.
+        // These settings need no transfer here: shards store quotas, policies and keys, and a mount finds its
+        // new directory by itself.
         Setting::Quota | Setting::Policies | Setting::Keys | Setting::Mount => {}
     }
     Ok(())

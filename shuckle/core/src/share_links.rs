@@ -1,7 +1,7 @@
-//! Share links, which show a file or a directory to anyone who has their token (DB-5, ADR 0079).
+//! Share links, which show a file or a directory to anyone who has the link's token (DB-5, ADR 0079).
 //!
-//! A link has no rights of its own: the dashboard reads with the current pass of the link's creator. Rows
-//! store only the hash of a token.
+//! A link has no rights of its own: the dashboard reads with the current access token (pass) of the link's
+//! creator. Rows store only the hash of a link's token.
 
 use std::time::Duration;
 
@@ -22,11 +22,11 @@ use crate::{level, schema, users};
 /// Maximum number of links. All of them must fit in one reply.
 const LINKS_MAX: usize = 4096;
 const LINKS_OF_USER_MAX: usize = 256;
-/// How far the creator's estimate of the cluster's time may be ahead.
+/// How far the link creator's estimate of the cluster's time may be ahead of the real one.
 const CLOCK_SLACK: Duration = Duration::from_secs(3600);
 
-/// Records the caller as the link's creator. A link outlives its creator's pass, so a lowered pass cannot
-/// create one.
+/// Records the caller as the link's creator. A link outlives its creator's access token, so a token with
+/// reduced rights cannot create one.
 pub(crate) fn bind(link: &mut pb::ShareLink, caller: &Caller, has_secret: bool) -> Result<(), pb::Error> {
     let is_operator = caller.user().is_none() && caller.may(Needs::ADMIN, has_secret);
     if *caller == Caller::Anybody {
@@ -80,8 +80,8 @@ fn validate(link: &pb::ShareLink) -> Result<(), pb::Error> {
     if is_valid { Ok(()) } else { Err(RegistryError::Malformed.with("a share link")) }
 }
 
-/// Adds a link. This also deletes the rows of links that have ended, so that an idle cluster logs nothing for
-/// them.
+/// Adds a share link. This also deletes the rows of links that can no longer work, so that an idle cluster
+/// logs nothing to remove them.
 pub(crate) fn add(
     tx: &mut Tx<'_>,
     time: Time,
@@ -154,7 +154,7 @@ fn answer(mut links: Vec<pb::ShareLink>, pass: Option<pb::Pass>) -> Reply {
     Reply::ShareLinks(pb::ShareLinks { links, pass })
 }
 
-/// Lists the links that have not ended, oldest first.
+/// Lists the share links that still work, oldest first.
 ///
 /// # Errors
 /// If the table cannot be read.
@@ -169,9 +169,9 @@ pub fn list(view: &dyn Table, op: &pb::ListShareLinks, now: Date) -> Result<Repl
     Ok(answer(links, None))
 }
 
-/// Returns a link, and a pass for reading it whose epoch is at least `epoch`. This must only be called on a
-/// leader that the other replicas have confirmed, because a deposed leader does not know what was revoked
-/// since.
+/// Returns a share link, and an access token for reading its target. The token's epoch is at least `epoch`.
+/// This must only be called on a leader that the other replicas have confirmed, because a deposed leader does
+/// not know what was revoked since.
 ///
 /// # Errors
 /// If the table cannot be read.

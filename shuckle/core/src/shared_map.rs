@@ -22,7 +22,8 @@ use crate::health::Health;
 
 /// The map is rebuilt after this time, because missing heartbeats also change it.
 const MAP_REUSED_FOR: Duration = Duration::from_millis(200);
-/// Number of earlier versions for which only the changed rows are sent. A watcher polls every five seconds.
+/// Number of earlier map versions from which a caller can be sent only the changed rows. A watcher polls
+/// every five seconds.
 const VERSIONS_KEPT: usize = 64;
 
 /// The map as it was built at one moment.
@@ -194,7 +195,7 @@ pub fn routes(map: &pb::ClusterMapReply) -> pb::ClusterMapReply {
         founding: place.founding.clone(),
         ..Default::default()
     };
-    // Clients name offline disks in their errors.
+    // Include the host and path only for offline disks, which clients name in their errors.
     let if_away = |info: &pb::BlockServiceInfo, text: &str| {
         if crate::away::is_away(info) { text.to_owned() } else { String::new() }
     };

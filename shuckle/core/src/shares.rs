@@ -1,5 +1,5 @@
-//! Tracks which janitors are alive, which one is chosen (RG-18) and which share of the files each has, and
-//! merges their reports (RG-29).
+//! Tracks which janitors are alive, which one is the active (chosen) one (RG-18) and which share of the files
+//! each works on, and merges their reports (RG-29).
 
 use std::collections::BTreeMap;
 
@@ -15,19 +15,20 @@ use crate::health::Health;
 
 /// Maximum number of janitors that are remembered. Further ones stand by.
 const JANITORS_MAX: usize = 1024;
-/// Maximum number of janitors whose status texts appear in a task. No more than this many share tiering.
+/// Maximum number of janitors whose status texts appear in a task. No more than this many janitors share the
+/// tiering work.
 const SPEAKERS_MAX: usize = 8;
 
-/// Host and address. Both are needed, since every host has its own 127.0.0.1.
+/// A janitor's host and address. Both are needed, since every host has its own 127.0.0.1.
 type Endpoint = (String, String);
 
-/// The janitors that are alive, and the chosen one even if it is not.
+/// The janitors that are alive, and the active (chosen) janitor even if it is not alive.
 #[derive(Debug, Default)]
 pub(crate) struct Janitors {
     all: BTreeMap<Endpoint, RegisteredJanitor>,
     chosen: Endpoint,
-    /// The time up to which the totals are current. This remains true when janitors leave or shares change,
-    /// so it never decreases.
+    /// The time up to which the directory totals are current. The totals stay current up to that time when
+    /// janitors leave or their shares of the work change, so it never decreases.
     totals_current_to: u64,
 }
 
@@ -43,15 +44,15 @@ impl RegisteredJanitor {
         Health::fresh(self.last_seen, now)
     }
 
-    /// Returns whether the janitor supports shares, which 0.2.0 does not.
+    /// Returns whether the janitor can divide its work with other janitors, which 0.2.0 cannot.
     fn can_share(&self) -> bool {
         self.report.share.is_some()
     }
 }
 
 impl Janitors {
-    /// Records a heartbeat, and returns whether it is from the chosen janitor. A new process immediately
-    /// replaces the previous one at its endpoint, since that one must have ended.
+    /// Records a heartbeat, and returns whether it is from the active (chosen) janitor. A new process
+    /// immediately replaces the previous one at its endpoint, since that one must have ended.
     pub(crate) fn hear(&mut self, report: &pb::RegisterJanitor, now: Time) -> bool {
         let endpoint = (report.host.clone(), report.address.clone());
         self.all.retain(|_, janitor| janitor.is_alive(now));
@@ -69,8 +70,8 @@ impl Janitors {
         is_chosen
     }
 
-    /// Returns the time up to which all shards' changes have reached the root, or `None` unless every janitor
-    /// has reported on its current share.
+    /// Returns the time up to which all shards' changes have reached the root directory's totals, or `None`
+    /// unless every janitor has reported on its current share of the work.
     fn reported_totals(&self, now: Time) -> Option<u64> {
         let chosen = self.chosen()?;
         let sharing = sharing_upkeep(&chosen.report, &self.sharing(chosen, now));
@@ -125,33 +126,34 @@ impl Janitors {
         })
     }
 
-    /// Returns the janitors that have a share, in share order. If none is alive, the chosen janitor's last
-    /// report is used.
+    /// Returns the janitors that have a share of the work, in share order. If none is alive, the active
+    /// janitor's last report is used.
     fn sharing<'a>(&'a self, chosen: &'a RegisteredJanitor, now: Time) -> Vec<&'a pb::RegisterJanitor> {
         let able = self.all.values().filter(|janitor| janitor.is_alive(now) && janitor.can_share());
         let mut able: Vec<_> = able.map(|janitor| &janitor.report).collect();
         if able.is_empty() || !chosen.can_share() {
             return vec![&chosen.report];
         }
-        // If all janitors are stuck, the cause lies elsewhere, so they keep their shares.
+        // Give stuck janitors no share of the work, unless all are stuck, in which case the cause lies
+        // elsewhere.
         if able.iter().any(|report| !report.stuck) {
             able.retain(|report| !report.stuck);
         }
-        // Put the chosen janitor first, so that the first share, and with it the knowledge of empty disks,
-        // stays put while others come and go.
+        // Put the active janitor first, so that the first share of the work does not move while other
+        // janitors come and go. The janitor with that share knows which disks are empty.
         able.sort_by_key(|report| report.boot != chosen.report.boot);
         able
     }
 }
 
-/// Returns the share of each janitor, by boot id.
+/// Returns each janitor's share of the work, by boot id.
 fn numbered(sharing: &[&pb::RegisterJanitor]) -> BTreeMap<u64, pb::JanitorShare> {
     let count = sharing.len() as u32;
     (0..count).zip(sharing).map(|(index, report)| (report.boot, pb::JanitorShare { index, count })).collect()
 }
 
-/// Returns the janitors that share collection, tiering, totals and exports. The list is empty if the chosen
-/// janitor runs 0.3.0, because it then does all of that work itself.
+/// Returns the janitors that share garbage collection, tiering, totals and exports. The list is empty if the
+/// active janitor runs 0.3.0, because it then does all of that work itself.
 fn sharing_upkeep<'a>(
     chosen: &pb::RegisterJanitor,
     sharing: &[&'a pb::RegisterJanitor],
@@ -179,7 +181,8 @@ fn merged(chosen: &pb::RegisterJanitor, sharing: &[&pb::RegisterJanitor]) -> Vec
             } else if report.boot != chosen.boot
                 && matches!(task.kind(), JanitorTaskRepair | JanitorTaskSpread)
             {
-                // The chosen janitor's task describes the cluster, and the others only add their numbers.
+                // The active janitor's task describes the whole cluster, and the other janitors only add
+                // their counters to it.
                 let blank =
                     pb::JanitorTask { kind, about, started_at: task.started_at, ..Default::default() };
                 add(tasks.entry((kind, about)).or_insert(blank), task);
@@ -221,7 +224,7 @@ fn forecast_repairs(tasks: &mut [pb::JanitorTask]) {
     }
 }
 
-/// Adds the other janitors' reports on collection, garbage and tiering to the chosen janitor's tasks.
+/// Adds the other janitors' reports on collection, garbage and tiering to the active janitor's tasks.
 fn add_upkeep(
     tasks: &mut BTreeMap<(i32, u64), pb::JanitorTask>,
     chosen: &pb::RegisterJanitor,
@@ -243,8 +246,8 @@ fn add_upkeep(
     }
     for ((kind, about), parts) in parts {
         let mut sum = pb::JanitorTask { kind, about, started_at: u64::MAX, ..Default::default() };
-        // Only the chosen janitor creates snapshots. Snapshot figures from the others are left over from when
-        // they were chosen.
+        // Only the active janitor creates snapshots. Snapshot figures from the others are left over from when
+        // they were active.
         if let Some(own) = tasks.remove(&(kind, about)) {
             (sum.old_policies, sum.old_policies_total) = (own.old_policies, own.old_policies_total);
             sum.snapshots_missing = own.snapshots_missing;
@@ -280,15 +283,15 @@ fn upkeep_state(parts: &[TaskShareReport<'_>], is_paused: bool) -> String {
     states.collect::<Vec<_>>().join("; ")
 }
 
-/// Returns why a janitor that is not chosen could not spread its share. A state with a span count is ignored,
-/// because it is left over from when that janitor was chosen.
+/// Returns why a janitor other than the active one could not spread the blocks in its share of the files. A
+/// state with a span count is ignored, because it is left over from when that janitor was active.
 fn spread_trouble(report: &pb::RegisterJanitor) -> Option<String> {
     let task = report.tasks.iter().find(|task| task.kind() == JanitorTaskSpread)?;
     let is_trouble = task.spans_total == 0 && !task.round_owed && !task.state.is_empty();
     is_trouble.then(|| format!("{}: {}", report.host, task.state))
 }
 
-/// Whether a task is only about the share of the janitor that reports it.
+/// Returns whether a task covers only the reporting janitor's share of the files.
 fn is_divided(task: &pb::JanitorTask) -> bool {
     match task.kind() {
         JanitorTaskRepair => task.about != 0,
@@ -303,7 +306,8 @@ struct TaskShareReport<'a> {
     task: &'a pb::JanitorTask,
 }
 
-/// Combines the parts of a task into one. `count` is the number of janitors that have a share.
+/// Combines the janitors' reports on one task into a single report. `count` is the number of janitors that
+/// have a share of the work.
 fn whole(parts: &[TaskShareReport<'_>], count: usize) -> Option<pb::JanitorTask> {
     let (first, others) = parts.split_first()?;
     let mut task = first.task.clone();
@@ -316,8 +320,8 @@ fn whole(parts: &[TaskShareReport<'_>], count: usize) -> Option<pb::JanitorTask>
                 task.bytes_per_second = 0;
             }
         }
-        // The span counts of a scrub are the shards of a round, and the round's progress is determined by its
-        // slowest janitor.
+        // For a scrub, the span counters count shards rather than spans, and the slowest janitor determines
+        // the progress of the round.
         JanitorTaskScrub => {
             let slowest = parts.iter().min_by_key(|part| part.task.spans_done)?;
             (task.spans_done, task.spans_total) = (slowest.task.spans_done, slowest.task.spans_total);
@@ -331,8 +335,8 @@ fn whole(parts: &[TaskShareReport<'_>], count: usize) -> Option<pb::JanitorTask>
     Some(task)
 }
 
-/// RG-29: only the first janitor scans everything on a disk, so only it can report that nothing is at risk.
-/// Any janitor can contradict that.
+/// Merges the janitors' reports of the lowest remaining redundancy. Only the first janitor scans everything
+/// on a disk, so only it can report that nothing is at risk. Any janitor can contradict that (RG-29).
 fn least_redundancy(first: &TaskShareReport<'_>, others: &[TaskShareReport<'_>]) -> u32 {
     let tasks = || others.iter().chain([first]).map(|part| part.task);
     let at_risk = tasks().filter(|task| task.least_redundancy != NOTHING_AT_RISK);

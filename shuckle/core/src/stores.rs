@@ -1,4 +1,5 @@
-//! Tracks the heartbeats of stores: which stores are alive, and which groups they lead.
+//! Tracks the heartbeats of stores (the data directories of metadata daemons): which stores are alive, and
+//! which groups they lead.
 
 use std::time::Duration;
 

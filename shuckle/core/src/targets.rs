@@ -14,10 +14,11 @@ use eggs_rules::hardware::{FaultTolerance, Hardware, LayoutShortage, Storable, d
 use crate::machine::conflict;
 use crate::{drives, schema};
 
-/// A cluster with less free space than this takes no large files.
+/// A cluster with less free space than this counts as unable to store large files.
 const LARGE_FILE_BYTES: u64 = 4 << 20;
 
-/// Whether the registry stores targets, damage and the counters of disks.
+/// Returns whether the feature level lets the registry store redundancy targets, bad blocks and the disks'
+/// rollback-detection counters.
 pub(crate) fn are_stored(view: &dyn Table) -> Result<bool, TableError> {
     Ok(schema::meta(view)?.is_some_and(|meta| meta.level >= LEVEL_0_6_0))
 }
@@ -52,7 +53,7 @@ fn hardware_of(view: &dyn Table, disks: &[pb::BlockServiceInfo]) -> Result<Hardw
     Ok(Hardware::new(disks, meta.losses).with_targets(meta.targets))
 }
 
-/// Returns the hardware that the rows describe, or `None` below level 6.
+/// Returns the hardware that the rows describe, or `None` below feature level 6.
 pub(crate) fn stored_hardware(view: &dyn Table) -> Result<Option<Hardware>, TableError> {
     are_stored(view)?.then(|| hardware_of(view, &stored_disks(view)?)).transpose()
 }
@@ -62,8 +63,8 @@ fn store(tx: &mut Tx<'_>, targets: Vec<pb::PoolTarget>) -> Result<(), TableError
     tx.put(schema::META, pb::RegistryMetaRow { targets, ..meta }.encode_to_vec())
 }
 
-/// Updates the targets for disks that have reported their size for the first time. Call this after their rows
-/// are stored.
+/// Updates the redundancy targets for disks that have reported their size for the first time. Call this after
+/// their rows are stored.
 pub(crate) fn follow_addition(
     tx: &mut Tx<'_>,
     added: &BTreeSet<u64>,
@@ -75,7 +76,8 @@ pub(crate) fn follow_addition(
     store(tx, if is_new_cluster { hardware.default_targets() } else { hardware.targets_after_adding(added) })
 }
 
-/// Updates the targets after an admin has changed the intended disks. `before` is from [`stored_hardware`].
+/// Updates the redundancy targets after an admin has changed which disks the cluster should use. `before` is
+/// from [`stored_hardware`].
 pub(crate) fn follow_change(tx: &mut Tx<'_>, before: Option<Hardware>) -> Result<(), TableError> {
     match (before, stored_hardware(tx)?) {
         (Some(before), Some(after)) => store(tx, after.targets_after_change(&before)),
@@ -83,14 +85,14 @@ pub(crate) fn follow_change(tx: &mut Tx<'_>, before: Option<Hardware>) -> Result
     }
 }
 
-/// Resets the targets to the defaults for the current drives.
+/// Resets the redundancy targets to the defaults for the current drives.
 pub(crate) fn reset(tx: &mut Tx<'_>) -> Result<(), TableError> {
     stored_hardware(tx)?.map_or(Ok(()), |hardware| store(tx, hardware.default_targets()))
 }
 
-/// Stores the initial targets when the cluster switches to level 6. Before that level, the janitor closed
-/// disks with the same flag that an admin's drain uses. All such disks are therefore marked, and putting them
-/// back into use restores the target that they allow.
+/// Stores the initial redundancy targets when the cluster switches to feature level 6. Before that level, the
+/// janitor took disks out of use with the same flag that an admin's drain sets. All such disks are therefore
+/// marked as closed before the upgrade, and putting them back into use restores the target that they allow.
 pub(crate) fn migrate(tx: &mut Tx<'_>) -> Result<(), TableError> {
     for (id, row) in schema::block_services(tx)? {
         let is_closed = row.flags & (flags::DECOMMISSIONED | flags::NO_READ) == flags::DECOMMISSIONED;
@@ -126,7 +128,7 @@ pub fn with_flags(map: &pb::ClusterMapReply, ids: &[u64], set: u32, clear: u32) 
     pb::ClusterMapReply { layouts: Some(hardware.layouts()), ..after }
 }
 
-/// Rejects a change of flags after which nothing would take new blocks.
+/// Rejects a change of disk flags after which no disk would accept new blocks.
 ///
 /// # Errors
 /// The refusal.
@@ -146,7 +148,7 @@ pub fn check_writes_go_on(
     Ok(())
 }
 
-/// Returns whether large files can be stored, or `None` if `/` has an exact layout or uses a bucket. In those
+/// Returns whether large files can be stored, or `None` if `/` has a fixed layout or uses a bucket. In those
 /// cases, an admin who drains disks also changes that policy.
 fn takes_large_files(map: &pb::ClusterMapReply) -> Option<bool> {
     policy::fitting(&policy::of_root(map)).filter(|_| !policy::root_spills(map))?;
@@ -161,7 +163,7 @@ fn takes_blocks(map: &pb::ClusterMapReply) -> bool {
     writable.any(|info| uses_buckets || !flags::is_bucket(info.flags))
 }
 
-/// The effect of a different number of losses on the files that have no `span` policy.
+/// How changing the number of tolerated drive losses affects the files that have no `span` policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LossesEffect {
     pub before: FaultTolerance,
@@ -190,7 +192,7 @@ impl LossesEffect {
         self.before.is_weaker_than(self.after)
     }
 
-    /// Whether the stored files would take all space.
+    /// Returns whether the stored files would fill the cluster once the parity is added.
     pub fn fills_cluster(&self) -> bool {
         self.after.parity > self.before.parity && self.free_bytes > 0 && self.free_bytes_after == 0
     }

@@ -19,7 +19,7 @@ const USED_PARTS: u64 = 16;
 /// Minimum interval for logging smaller changes.
 const LOGGED_EVERY: Duration = Duration::from_secs(60);
 
-/// Returns whether the rows of disks store their host and usage.
+/// Returns whether the feature level is high enough for disk rows to store their host and usage.
 pub(crate) fn is_stored(view: &dyn Table) -> Result<bool, TableError> {
     Ok(schema::meta(view)?.is_some_and(|meta| meta.level >= LEVEL_PLACEHOLDERS))
 }
@@ -41,7 +41,7 @@ pub(crate) fn completed(
     if (is_lost || report.opening) && report.blocks == 0 {
         (report.used_bytes, report.blocks) = (used_bytes, blocks);
     }
-    // The host has not measured the disk yet. The disk takes no blocks meanwhile, but must not look full.
+    // The host has not measured the disk yet. The disk accepts no blocks meanwhile, but must not look full.
     if report.opening && report.capacity_bytes == 0 {
         (report.capacity_bytes, report.available_bytes) =
             (capacity_bytes, capacity_bytes.saturating_sub(used_bytes));
@@ -61,8 +61,8 @@ pub(crate) fn worth_logging(
     row.used_bytes.abs_diff(report.used_bytes) > tolerated || row.host != host
 }
 
-/// Subtracts what the janitor has rebuilt from decommissioned disks, because other disks now count it. A lost
-/// disk's capacity is set to its used space, so that totals include no free space that does not exist.
+/// Subtracts the rebuilt blocks from the usage of decommissioned disks, because other disks now count them. A
+/// lost disk's capacity is set to its used space, so that totals include no free space that does not exist.
 pub(crate) fn settle(map: &mut pb::ClusterMapReply) {
     let rebuilt = |(info, state): (&pb::BlockServiceInfo, Emptying<'_>)| match state {
         _ if info.flags & (flags::STALE | flags::LOST) == 0 => None,

@@ -1,7 +1,7 @@
 //! Groups of users (RG-40).
 //!
-//! Only the registry knows groups. A group's row has its grants, a user's row names its groups, and a pass
-//! has the grants of all of them.
+//! Only the registry knows groups. A group's row has its grants, a user's row names the user's groups, and an
+//! access token has the grants of the user and of all those groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +19,7 @@ use crate::{access, grants, level, schema, users, validate};
 /// fit in one reply.
 const GROUPS_MAX: usize = 1024;
 const MEMBERSHIPS_MAX: usize = 40_000;
-/// Maximum number of groups per user. Issuing a pass reads the rows of all the user's groups.
+/// Maximum number of groups per user. Issuing an access token reads the rows of all the user's groups.
 const GROUPS_OF_USER_MAX: usize = 32;
 /// Maximum number of users that one request adds or removes.
 const CHANGED_MAX: usize = 1024;
@@ -80,8 +80,8 @@ fn join(tx: &mut Tx<'_>, name: &str, names: &[String]) -> Result<(), RequestAbor
     let mut joined = Vec::new();
     for member in BTreeSet::from_iter(names) {
         let mut user = users::with_rights(tx, member)?;
-        // The anonymous user must not join, or the admin of a directory could make it public with a grant to
-        // the group.
+        // The anonymous user must not join a group, or a directory's admin could make the directory public
+        // with a grant to that group.
         if user.secret_hash.is_empty() {
             return Err(conflict(format!("{member} stands for unsigned requests, and joins no group")).into());
         }
@@ -128,7 +128,8 @@ pub(crate) fn set_grant(
     Ok(())
 }
 
-/// Refuses a grant that would not fit into the pass of a user. `area` is `None` if the grant makes a new one.
+/// Refuses a grant that would not fit into a user's access token. `area` is `None` if the grant creates a new
+/// access area.
 pub(crate) fn check_pass_room(
     view: &dyn Table,
     name: &str,
@@ -141,8 +142,8 @@ pub(crate) fn check_pass_room(
     if is_further && grants.len() >= PASS_GRANTS_MAX { Err(too_many_areas(name)) } else { Ok(()) }
 }
 
-/// Invalidates the passes of a user who has lost any right that the `former` grants gave (RG-25). Returns
-/// whether it did so.
+/// Invalidates the access tokens of a user who has lost any right that the `former` grants gave (RG-25).
+/// Returns whether the tokens were invalidated.
 pub(crate) fn renumber_if_lost(
     view: &dyn Table,
     meta: &mut pb::RegistryMetaRow,
@@ -169,7 +170,7 @@ pub(crate) fn groups_of(view: &dyn Table, user: &pb::UserRow) -> Result<Vec<pb::
     user.groups.iter().filter_map(|name| schema::user_group(view, name).transpose()).collect()
 }
 
-/// Returns the highest grant in each area.
+/// Returns the grant with the highest role in each access area.
 fn highest<'a>(grants: impl Iterator<Item = &'a pb::Grant>) -> Vec<pb::Grant> {
     let mut roles = BTreeMap::new();
     for grant in grants {
@@ -224,7 +225,7 @@ pub(crate) mod tests {
     use crate::grants::tests::{grant, pass, teams};
     use crate::machine::tests::{apply, code};
 
-    /// Like [`teams`], but at level 4.
+    /// Creates a test cluster like [`teams`], but at feature level 4.
     pub(crate) fn lab() -> MemoryTable {
         let mut table = teams();
         apply(&mut table, 4, Command::RaiseLevel(pb::RaiseLevel { level: LEVEL_0_4_0 }));
@@ -251,7 +252,7 @@ pub(crate) mod tests {
         pass(table, name).grants.iter().map(|grant| (grant.area, grant.role())).collect()
     }
 
-    /// RG-40, RG-25.
+    /// Tests invariants RG-40 and RG-25.
     #[test]
     fn members_inherit_group_grants_and_only_lost_rights_invalidate_access_tokens() {
         let mut table = lab();

@@ -1,4 +1,5 @@
-//! The cluster's users, both people and programs, and the passes issued for their logins (RG-25).
+//! The cluster's users, both people and programs, and the access tokens (passes) issued for their logins
+//! (RG-25).
 //!
 //! The registry stores the hash of a login's secret. A plain hash is enough, because the secret is not a
 //! password but 32 random bytes.
@@ -18,8 +19,8 @@ use crate::level::reached;
 use crate::machine::{RequestAbort, conflict, founding};
 use crate::{access, access_keys, accounts, grants, schema, user_groups, validate, ways};
 
-/// Maximum length of the list of removed users. When the list is full, all passes are invalidated and the
-/// list is cleared.
+/// Maximum length of the list of removed users. When the list is full, all access tokens are invalidated and
+/// the list is cleared.
 const REMOVED_MAX: usize = 1024;
 
 pub(crate) fn add(tx: &mut Tx<'_>, time: Time, op: &pb::AddUser) -> Result<Reply, RequestAbort> {
@@ -81,8 +82,8 @@ pub(crate) fn request_role(view: &dyn Table, op: &pb::SetRole) -> Result<Step, R
     Ok(log(pb::registry_command::Command::SetRole(op.clone())))
 }
 
-/// Changes the user's role, and gives the user a new number. The ports refuse the old number, so running
-/// programs request a new pass (RG-25).
+/// Changes the user's role, and gives the user a new number. Daemons refuse access tokens with the old
+/// number, so running programs request a new token (RG-25).
 pub(crate) fn set_role(tx: &mut Tx<'_>, op: &pb::SetRole) -> Result<Reply, RequestAbort> {
     validate::user(&op.name, op.role())?;
     let mut meta = schema::meta(tx)?.ok_or_else(founding)?;
@@ -105,8 +106,8 @@ pub(crate) fn request_renewal(view: &dyn Table, op: &pb::RenewUser) -> Result<St
     Ok(log(pb::registry_command::Command::RenewUser(op.clone())))
 }
 
-/// Replaces a user's login, and invalidates its passes (RG-25). The user keeps its role, its grants, and the
-/// access keys that others created for it.
+/// Replaces a user's login, and invalidates the user's access tokens (RG-25). The user keeps its role, its
+/// grants, and the access keys that others created for it.
 pub(crate) fn renew(tx: &mut Tx<'_>, date: Date, op: &pb::RenewUser) -> Result<Reply, RequestAbort> {
     validate::renew_user(op)?;
     let name = &op.name;
@@ -133,7 +134,8 @@ pub(crate) fn renew(tx: &mut Tx<'_>, date: Date, op: &pb::RenewUser) -> Result<R
     Ok(authority())
 }
 
-/// Invalidates a user's passes. The login stays valid, so its hash is not added to the list of removed users.
+/// Invalidates a user's access tokens by giving the user a new number. The login stays valid, so its hash is
+/// not added to the list of removed users.
 pub(crate) fn renumber(meta: &mut pb::RegistryMetaRow, user: &mut pb::UserRow) {
     if meta.level >= LEVEL_0_4_0 {
         user.id = id_of(user);
@@ -186,9 +188,9 @@ pub(crate) fn list(view: &dyn Table) -> Result<pb::ListUsersReply, TableError> {
     Ok(pb::ListUsersReply { users: users.collect() })
 }
 
-/// Returns the pass for a login, or a refusal that does not reveal whether the user exists. This must only be
-/// called on a leader that the other replicas have confirmed, because a deposed leader does not know who was
-/// removed since.
+/// Returns the access token for a login, or a refusal that does not reveal whether the user exists. This must
+/// only be called on a leader that the other replicas have confirmed, because a deposed leader does not know
+/// who was removed since.
 ///
 /// # Errors
 /// If the table cannot be read.
@@ -224,8 +226,9 @@ pub fn get_pass<T: Table + ?Sized>(
     pass_of(view, &meta, &op.name, &user).map(Ok)
 }
 
-/// Returns the pass that a user's login would get now, or `None` if the user was removed, has expired, is a
-/// gateway, or has a different `id`. As with [`get_pass`], this must only be called on a confirmed leader.
+/// Returns the access token that a user's login would get now, or `None` if the user was removed, has
+/// expired, is a gateway, or has a different `id`. As with [`get_pass`], this must only be called on a
+/// confirmed leader.
 ///
 /// # Errors
 /// If the table cannot be read.
@@ -261,7 +264,7 @@ pub(crate) fn pass_of(
     Ok(pass)
 }
 
-/// Signs a pass for a reply. `key` comes from [`eggs_proto::pass::key`].
+/// Signs an access token for a reply. `key` comes from [`eggs_proto::pass::key`].
 pub fn signed(pass: &Pass, key: &Key) -> pb::Pass {
     let role = match pass.role {
         Role::Reader => pb::UserRole::Reader,

@@ -40,7 +40,7 @@ pub const CURSOR_BYTES_MAX: usize = 16 << 10;
 pub const STORES_MAX: usize = 4096;
 /// Number of groups: the shards, the coordinator and the registry.
 pub const GROUPS_MAX: usize = SHARDS as usize + 2;
-/// A host's name is also the failure domain of its disks.
+/// Maximum length of a host's name, which is also the failure domain of its disks.
 pub const HOST_BYTES_MAX: usize = FAILURE_DOMAIN_BYTES_MAX;
 const KEY_BYTES: usize = 32;
 /// Maximum accepted length of a presented login secret or invitation number.
@@ -311,7 +311,8 @@ pub fn put_job(op: &pb::PutJob) -> Check {
     if !InodeId(op.directory).is_directory() {
         return Err(malformed(format_args!("{} is not a directory", InodeId(op.directory))));
     }
-    // Paths may contain any bytes, but this one is only for display, and the caller has converted it to text.
+    // Paths may contain any bytes, but this path is only for display, and the caller has converted it to
+    // text.
     text("path", &op.path, PATH_BYTES_MAX)
 }
 
@@ -323,7 +324,7 @@ pub fn put_pin(op: &pb::PutPin) -> Check {
     if !InodeId(pin.directory).is_directory() {
         return Err(malformed(format_args!("{} is not a directory", InodeId(pin.directory))));
     }
-    // Removing an export also removes its snapshots.
+    // An export's snapshot cannot be locked, because removing the export also removes its snapshots.
     if pin.is_locked() && pin.is_of_export() {
         return Err(malformed("the snapshot of an export cannot be locked"));
     }
@@ -431,7 +432,8 @@ pub fn reported_blocks(op: &pb::ReportBlocks) -> Check {
     Ok(())
 }
 
-/// Only the leader checks this, because replicas of earlier releases ignore the text.
+/// Validates the text of a disk's write error. Only the leader checks it, because replicas of earlier
+/// releases ignore the text.
 pub(crate) fn write_error(report: &pb::BlockServiceReport) -> Check {
     text("error of a write", &report.write_error, TASK_STATE_BYTES_MAX)
 }

@@ -1,8 +1,8 @@
-//! The ways of areas. An area's way is the set of its current and former ancestor directories (ADR 0075).
+//! The current and former ancestor directories of each access area, called the area's *way* (ADR 0075).
 //!
-//! Only shards know where a directory is. The shell asks them and stores the result in the area's row, so
-//! that issuing a pass needs no shard. A way only grows, because snapshots are read through the directories
-//! that an area used to be in.
+//! Only shards know where a directory is. The I/O shell asks them and stores the result in the area's row, so
+//! that issuing an access token needs no shard. The list only grows, because snapshots are read through the
+//! directories that an area used to be in.
 
 use std::collections::BTreeSet;
 
@@ -17,11 +17,12 @@ use pb::registry_reply::Result as Reply;
 use crate::machine::RequestAbort;
 use crate::{level, schema};
 
-/// Returns the ancestor directories for a pass with these grants, in ascending order.
+/// Returns the ancestor directories for an access token with these grants, in ascending order.
 pub(crate) fn of_grants(view: &dyn Table, grants: &[pb::Grant]) -> Result<Vec<u64>, TableError> {
     let mut ways = BTreeSet::new();
     for area in areas_of(view, grants)? {
-        // Leave out a top directory that is not marked yet, because it would be listed as empty.
+        // Leave out the area's top directory until its tree is marked as an access area, because it would be
+        // listed as empty.
         let top = (area.state() == AreaState::Marked).then_some(area.directory);
         let above = area.way.iter().copied().filter(|directory| *directory != area.directory);
         for directory in [InodeId::ROOT.0].into_iter().chain(top).chain(above) {
@@ -37,7 +38,7 @@ fn areas_of(view: &dyn Table, grants: &[pb::Grant]) -> Result<Vec<pb::Area>, Tab
     grants.iter().filter_map(|grant| schema::area(view, grant.area).transpose()).collect()
 }
 
-/// Returns the areas whose ancestors are included in a pass.
+/// Returns the access areas whose ancestors are included in an access token.
 ///
 /// # Errors
 /// If the table cannot be read.
@@ -45,7 +46,8 @@ pub fn of_pass(view: &dyn Table, pass: &Pass) -> Result<Vec<pb::Area>, TableErro
     if pass.ways.is_empty() { Ok(Vec::new()) } else { areas_of(view, &pass.grants) }
 }
 
-/// Returns the areas whose stored way does not reach their current top directory.
+/// Returns the access areas whose stored list of ancestor directories does not reach their current top
+/// directory.
 ///
 /// # Errors
 /// If the table cannot be read.
@@ -58,8 +60,8 @@ pub fn missing(view: &dyn Table) -> Result<Vec<pb::Area>, TableError> {
     Ok(areas)
 }
 
-/// Returns the update to log for an area whose way the shards report as `way`, or `None` if its row already
-/// has all of it.
+/// Returns the update to log for an access area whose ancestor directories the shards report as `way`, or
+/// `None` if its row already lists all of them.
 pub fn growth(area: &pb::Area, way: Vec<u64>) -> Option<pb::Area> {
     let is_known = way.iter().all(|directory| area.way.contains(directory));
     (!is_known).then(|| pb::Area { number: area.number, way, ..Default::default() })
@@ -70,7 +72,8 @@ pub fn command(areas: Vec<pb::Area>) -> pb::RegistryCommand {
     pb::RegistryCommand { command: Some(Command::SetWays(pb::AreaList { areas })), ..Default::default() }
 }
 
-/// Puts the new way before the stored one. If the result is too long, the oldest directories are dropped.
+/// Prepends the newly found ancestor directories to each access area's stored list. If the result is too
+/// long, the oldest directories are dropped.
 pub(crate) fn set(tx: &mut Tx<'_>, op: pb::AreaList) -> Result<Reply, RequestAbort> {
     level::meta_at_level_0_4_0(tx)?;
     for pb::Area { number, mut way, .. } in op.areas {

@@ -1,5 +1,5 @@
-//! The registry's safeguards against accidents: it tells stores the cluster's date, and refuses purges while
-//! the cluster is in doubt (ADR 0085).
+//! The registry's safeguards against accidents: it tells metadata daemons the cluster's date, and refuses
+//! purges while a clock jump or restore is suspected (ADR 0085).
 
 use eggs_consensus::Views;
 use eggs_proto::pb;
@@ -25,8 +25,8 @@ impl Registry {
         Ok(Answer::Registered(pb::Registered { clock: Some(clock), ..registered }))
     }
 
-    /// Refuses a purge check while the cluster is in doubt. The client library makes such a check before
-    /// every purge, and shards make one for callers without the cluster secret.
+    /// Refuses a purge check while a clock jump or restore is suspected. The client library makes such a
+    /// check before every purge, and shards make one for callers without the cluster secret.
     pub(super) async fn refuse_purge_in_doubt(&self, op: &Op) -> Result<(), pb::Error> {
         let is_purge = match op {
             Op::ListPins(op) => op.purges_until != 0,

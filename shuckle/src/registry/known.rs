@@ -88,7 +88,7 @@ impl Registry {
         }
     }
 
-    /// Returns the caches of all logins that the leader knows.
+    /// Returns the peer caches that the leader knows of, across all logins.
     pub(crate) async fn caches(&self) -> Vec<pb::PeerCache> {
         match self.ask_leader(Op::ListCaches(pb::ListCaches { all: true, ..Default::default() })).await {
             Some(Answer::Caches(list)) => list.caches,

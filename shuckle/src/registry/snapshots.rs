@@ -15,7 +15,7 @@ use super::{Inner, Registry, decode, encode, storage};
 use crate::service::GROUP;
 
 impl Registry {
-    /// Orders a purge of entries that died up to `until` relative to snapshots that are being created
+    /// Orders a purge of entries that were deleted up to `until` relative to snapshots that are being created
     /// (GC-14).
     pub(super) async fn fence_purge(&self, until: Time) -> Result<(), pb::Error> {
         if until.is_unset() {
@@ -36,8 +36,8 @@ impl Registry {
         }
     }
 
-    /// Returns what a purge must spare. A `limited` caller asks on its own behalf. Other callers may read
-    /// everything, and ask on behalf of a user.
+    /// Returns the entries that a purge must not remove. A `limited` caller asks on its own behalf. Other
+    /// callers may read everything, and ask on behalf of a user.
     pub(super) async fn check_purge(
         &self,
         op: pb::CheckPurge,
@@ -50,11 +50,12 @@ impl Registry {
         Ok(pb::PurgeCheck { pinned: Vec::new(), ..purges.check(directories, &op, &visible).await? })
     }
 
-    /// Returns what locked snapshots protect from a purge (BK-7). No shard is queried if there is no lock.
+    /// Returns the entries that locked snapshots protect from a purge (BK-7). No shard is queried if there is
+    /// no lock.
     pub(super) async fn check_locks(&self, op: &pb::CheckPurge) -> Result<pb::PurgeCheck, pb::Error> {
         let until = op.entries.iter().map(|entry| entry.died_at).max().unwrap_or(0);
         let mut all = self.pins(None).await?;
-        // The client library raises the fence itself, but other clients may not.
+        // Raise the purge fence if needed. The client library does so itself, but other clients may not.
         if all.purge_fence < until {
             self.fence_purge(Time(until)).await?;
             all = self.pins(None).await?;

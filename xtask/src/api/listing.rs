@@ -1,8 +1,8 @@
 //! Turns rustdoc's JSON into sorted lines, each of which is one fact that a caller can rely on.
 //!
-//! The listing has all that the offered crates export, and the types of our other crates that appear in it.
-//! Items are named by their public paths, so moving one to another file changes nothing. Facts that
-//! cargo-semver-checks also verifies are marked, so that `client/api.txt` can omit them.
+//! The listing contains everything that the public (offered) crates export, and the types of our other crates
+//! that appear in those exports. Items are named by their public paths, so moving one to another file changes
+//! nothing. Facts that cargo-semver-checks also verifies are marked, so that `client/api.txt` can omit them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -57,7 +57,7 @@ struct ApiListingBuilder<'a> {
     defined: BTreeMap<String, RustdocItem<'a>>,
     /// Definition paths of the types that the lines mention.
     exposed: Vec<String>,
-    /// The names of the offered crates.
+    /// The names of the crates that are documented as public API.
     offered: Vec<&'a str>,
     lines: BTreeSet<String>,
     /// The lines whose facts cargo-semver-checks verifies.
@@ -105,7 +105,8 @@ pub fn of(offered: &[Value], exposed: &[Value]) -> Result<ApiListing> {
         let item = listing.find(&definition)?;
         let paths = exports.iter().flatten().filter(|(_, other)| std::ptr::eq(other.json, item.json));
         let paths = paths.map(|(path, _)| path).filter(|path| path.starts_with(&format!("{krate}::")));
-        // Callers can use a type that they cannot name.
+        // List the type under a placeholder path if it has no public one, because callers can use a type that
+        // they cannot name.
         let unnamed = format!("{krate}::?::{}", item.name());
         listing.describe(paths.min_by_key(|path| path.len()).unwrap_or(&unnamed), item);
     }
@@ -157,8 +158,8 @@ impl<'a> ApiListingBuilder<'a> {
         Ok(found)
     }
 
-    /// Adds a line with a fact that cargo-semver-checks verifies if it can see the item. It sees only items
-    /// that an offered crate defines itself, and that have a public path there.
+    /// Adds a line with a fact that cargo-semver-checks verifies if it can see the item. The tool sees only
+    /// items that a public (offered) crate defines itself, and that have a public path in that crate.
     fn add_shape(&mut self, path: &str, item: RustdocItem<'a>, line: String) {
         let krate = RustdocItem::root(item.krate).name();
         let is_defined_there = path.split("::").next() == Some(krate);

@@ -73,7 +73,7 @@ struct ResolveNode {
 
 #[derive(Debug, Deserialize)]
 struct ResolvedDependency {
-    /// The name by which the depending crate imports it.
+    /// The name under which the depending crate imports this dependency.
     name: String,
     pkg: String,
     dep_kinds: Vec<DependencyKind>,
@@ -171,8 +171,8 @@ impl Build {
         if copies.len() < 2 {
             return Ok(copies.first());
         }
-        // Build scripts have their own copy, and cargo does not say which one it is. rustc lists the right
-        // one as `NAME-HASH`.
+        // Build scripts have their own copy of the dependency, and cargo does not say which copy is which.
+        // rustc lists the one that was linked as `NAME-HASH`.
         let mut rustc = Command::new("rustc");
         let linked = output(rustc.env("RUSTC_BOOTSTRAP", "1").arg("-Zls=root").arg(user.library()?))?;
         for copy in copies {

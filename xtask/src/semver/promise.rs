@@ -57,7 +57,8 @@ pub struct Promise {
 
 #[derive(Debug, Clone, Copy)]
 enum PromisedScope {
-    /// All public items but [`LEFT_OUT`]. Other hidden items are older names that programs still use.
+    /// All public items except [`LEFT_OUT`]. The remaining `#[doc(hidden)]` items are included, because they
+    /// are older names that programs still use.
     Offered,
     /// All public items that are not hidden.
     Documented,
@@ -86,7 +87,8 @@ pub fn of(release: &str) -> Vec<Promise> {
 impl Promise {
     /// Prepares the JSON of the release and of the current code for the comparison.
     pub fn annotate(self, old: &mut Value, new: &mut Value) {
-        // An item that has become hidden still compiles.
+        // Unhide all current items, because code that uses an item still compiles after the item has become
+        // `#[doc(hidden)]`.
         items(new).for_each(unhide);
         match self.scope {
             PromisedScope::Offered => items(old).filter(|item| !is_left_out(item)).for_each(unhide),

@@ -27,7 +27,8 @@ struct SoakJournalEntry {
     commit: String,
     /// The duration of the check.
     seconds: f64,
-    /// The time since the previous entry. Tests overlap, so only these add up to the duration of the soak.
+    /// The time since the previous journal entry. Tests overlap, so only these times, not `seconds`, add up
+    /// to the duration of the soak.
     elapsed_seconds: f64,
 }
 
@@ -68,7 +69,7 @@ impl Journal {
             Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
             bytes => bytes.with_context(|| self.path.display().to_string())?,
         };
-        // A crash can tear a line. Its check then runs again.
+        // Skip lines that a crash has left incomplete. Their checks then run again.
         let lines = bytes.split(|&byte| byte == b'\n');
         self.entries = lines.filter_map(|line| serde_json::from_slice(line).ok()).collect();
         Ok(())
@@ -93,7 +94,7 @@ impl Journal {
         self.last_entry_at = Instant::now();
         let entry =
             SoakJournalEntry { check, has_passed, commit: self.commit.clone(), seconds, elapsed_seconds };
-        // The line break comes first, so that it ends a torn line.
+        // Write the line break first, so that it terminates any incomplete line that a crash has left.
         let line = format!("\n{}", serde_json::to_string(&entry)?);
         fs::create_dir_all(self.path.parent().context("the journal has no folder")?)?;
         let mut file = File::options().create(true).append(true).open(&self.path)?;

@@ -15,7 +15,7 @@ use crate::test::listing;
 use crate::test::report::TestResult;
 use crate::test::{LongTests, Suite, needs};
 
-/// The guest has one processor, and tests spend much of their time waiting.
+/// Run two tests at a time. The guest has one processor, but tests spend much of their time waiting.
 const TEST_THREADS: &str = "--test-threads=2";
 
 /// Returns the filter for the drive tests and the mount's regular tests, without those that need a newer

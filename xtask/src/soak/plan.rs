@@ -61,18 +61,18 @@ const SIZES: &[(&str, &[Variable])] = &[
 ];
 /// The test programs that contain the tests of [`SIZES`], the ignored tests and the upgrades.
 const PROGRAMS: [&str; 4] = ["search", "seeds", "system", "transactions"];
-/// One ignored test would take twenty minutes without this.
+/// Environment variables that shorten the ignored tests, one of which would otherwise take twenty minutes.
 const SIZE_OF_IGNORED: &[Variable] = &[("EGGS_TEST_SECONDS", "600")];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum SoakStage {
-    /// The long tests, which take turns in CI
+    /// The long tests, of which each CI run executes only some
     Tests,
     /// Upgrades from every release
     Upgrades,
     /// Full sizes of the tests that CI runs at a small size
     Sizes,
-    /// The tests that are too long for a slice of CI
+    /// The tests that are too long for a single CI run
     Ignored,
     /// The drive tests and the mount's regular tests, on Debian 12's kernel in QEMU
     Kernel,
@@ -149,7 +149,8 @@ pub fn jobs(suite: &Suite, long: &LongTests, on_kernel: &str) -> Result<Vec<Soak
     for &(names, variables) in SIZES {
         jobs.push(tests(SoakStage::Sizes, &format!("test(/{names}/)"), variables)?);
     }
-    // The ignored tests of other packages are the child processes of tests.
+    // Select only the system tests, because the ignored tests of other packages are helpers that other tests
+    // run as child processes.
     let ignored = format!("{} & package(eggs-system-tests)", suite.ignored());
     jobs.push(tests(SoakStage::Ignored, &ignored, SIZE_OF_IGNORED)?);
     jobs.push(tests(SoakStage::Kernel, on_kernel, &[])?);

@@ -27,7 +27,7 @@ impl<P: BackupStorage> BackupWriter<P> {
     }
 
     /// Returns where to search for spans without a copy in the bucket, assuming that every span had a copy as
-    /// of `complete_at`. The search must cover the files on the returned shards that have changed since the
+    /// of `complete_at`. On the returned shards, the search must cover every file that has changed since the
     /// returned instant.
     pub fn uncopied_since(&self, complete_at: Time) -> (Time, Vec<ShardId>) {
         let since = Time(complete_at.0.saturating_sub(LATE_MAX.as_nanos() as u64));

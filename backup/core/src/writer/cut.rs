@@ -1,9 +1,9 @@
-//! Makes a cut: picks an instant, reads until no entry before it can be missing, and writes the manifest
-//! (BK-1).
+//! Makes a consistent point-in-time backup (a cut): picks an instant, reads the logs until no entry before
+//! that instant can be missing, and writes the manifest (BK-1).
 //!
-//! A cause is committed before its effect is proposed. Therefore, if a whole pass over the groups finds no
-//! new entry before the cut, the causes of all entries from earlier passes have been read, regardless of
-//! leader changes and clock errors.
+//! A log entry is committed before any entry that it causes is proposed. Therefore, if a whole pass over the
+//! groups finds no new entry before the chosen instant, the causes of all entries from earlier passes have
+//! been read, regardless of leader changes and clock errors.
 
 use std::time::Duration;
 
@@ -18,11 +18,11 @@ use crate::files::BackupFileName;
 use crate::place::{BackupStorage, write_file};
 use crate::source::BackupSource;
 
-/// Maximum number of attempts to make a cut or to read the registry. A cut is retried if a gap appears in a
-/// log, and the registry is read again if it changes between two pages.
+/// Maximum number of attempts to capture a consistent backup (a cut) or to read the registry. A backup is
+/// retried if a gap appears in a log, and the registry is read again if it changes between two pages.
 const TRIES_MAX: usize = 5;
-/// Maximum number of passes over the groups for one cut. Two passes are typical, and further passes wait for
-/// entries that are still in flight.
+/// Maximum number of times that the groups' logs are read for one backup. Two passes are typical, and further
+/// passes wait for entries that are still in flight.
 const PASSES_MAX: usize = 100;
 const PASSES_WITHOUT_PAUSE: usize = 2;
 const PASS_PAUSE: Duration = Duration::from_millis(50);
@@ -30,28 +30,31 @@ const PASS_PAUSE: Duration = Duration::from_millis(50);
 /// Options for one backup round.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct BackupRoundOptions {
-    /// The round ensures that the place has a cut at or after this instant, even if nothing has changed.
+    /// The disk or bucket must end up with a backup taken at or after this instant, even if nothing has
+    /// changed.
     pub not_before: Time,
     /// The instant as of which a bucket has the contents of all files, to be recorded in the
     /// [`pb::BackupManifest`].
     pub complete_at: Time,
-    /// Whether a drill is reading the place. If so, the round removes nothing.
+    /// Whether a trial restore (drill) is reading these backups. If so, no backup file is removed.
     pub is_held: bool,
 }
 
 impl<P: BackupStorage> BackupWriter<P> {
-    /// Backs up everything that was acknowledged before the call, and returns the instant of the cut. Writes
-    /// nothing if the place is already up to date.
+    /// Backs up everything that was acknowledged before the call, and returns the instant that the backup
+    /// captures. Writes nothing if the newest backup is already up to date.
     ///
     /// # Errors
-    /// Fails if the cluster or the place does not respond, or if another janitor has written to the place.
+    /// Fails if the cluster or the backup's disk or bucket does not respond, or if another janitor has
+    /// written a backup there.
     pub async fn cut(
         &mut self,
         source: &impl BackupSource,
         round: BackupRoundOptions,
     ) -> Result<Time, BackupError> {
         let cut = self.read_until_closed(source, round.not_before).await?;
-        // Read the registry last, so that it contains every disk and area that the shards reference.
+        // Read the registry last, so that its backup contains every disk and access area that the shards
+        // reference.
         self.read_registry(source).await?;
         let is_enough = |newest: &pb::BackupManifest| {
             newest.cut >= round.not_before.0 && newest.complete_at >= round.complete_at.0
@@ -63,10 +66,11 @@ impl<P: BackupStorage> BackupWriter<P> {
         Ok(cut)
     }
 
-    /// Picks an instant, reads until no group has further entries up to it, and returns that instant.
+    /// Picks the instant for a backup, reads the logs until no group has further entries up to that instant,
+    /// and returns the instant.
     ///
     /// # Errors
-    /// Fails if the cluster or the place does not respond.
+    /// Fails if the cluster or the backup's disk or bucket does not respond.
     pub async fn read_until_closed(
         &mut self,
         source: &impl BackupSource,
@@ -76,8 +80,9 @@ impl<P: BackupStorage> BackupWriter<P> {
             self.follow(source).await?;
             // No base snapshot is later than `now`, because the logs were read after the bases.
             let now = source.now();
-            // A restore uses the latest cut, so the new cut must be later than the previous one even if
-            // clocks were set back, unless they were far off.
+            // A restore uses the backup with the latest timestamp (cut), so the new timestamp must be later
+            // than the previous one even if clocks were set back. The exception is a previous timestamp that
+            // is far in the future.
             let previous = Time(self.draft.cut).min(now.saturating_add(CLOCK_AHEAD_MAX / 2));
             let cut = self.latest_clock().max(now).max(not_before).max(previous.next());
             if self.close(source, cut).await? {
@@ -87,14 +92,15 @@ impl<P: BackupStorage> BackupWriter<P> {
         Err(BackupError::Source("the logs are truncated faster than they are read".to_owned()))
     }
 
-    /// Reads the groups until no entry before `cut` can be missing. Returns false if a log has a gap, because
-    /// the snapshot that fills the gap may be later than the cut.
+    /// Reads the groups' logs until no entry before the instant `cut` can be missing. Returns false if a log
+    /// has a gap, because the snapshot that fills the gap may be later than `cut`.
     async fn close(&mut self, source: &impl BackupSource, cut: Time) -> Result<bool, BackupError> {
         for passes in 0..PASSES_MAX {
             if passes >= PASSES_WITHOUT_PAUSE {
                 source.pause(PASS_PAUSE).await;
             }
-            // Skip groups whose clock has reached the cut, because they cannot add entries before it.
+            // Skip groups whose clock has reached the instant `cut`, because they cannot add earlier log
+            // entries.
             let open = self.groups.iter().filter(|(_, stored)| Time(stored.clock) < cut);
             let open = open.map(|(&group, _)| group).collect();
             let pass = self.pass(source, open, cut).await?;
@@ -129,8 +135,8 @@ impl<P: BackupStorage> BackupWriter<P> {
         Err(BackupError::Source("the registry changes faster than it is read".to_owned()))
     }
 
-    /// Writes `page` and all following pages of the registry as a run. Returns `None` if the registry's rows
-    /// changed in the meantime.
+    /// Writes `page` and all following pages of the registry as one record sequence (run). Returns `None` if
+    /// the registry's rows changed in the meantime.
     async fn write_registry(
         &self,
         source: &impl BackupSource,
@@ -170,8 +176,9 @@ impl<P: BackupStorage> BackupWriter<P> {
         let mut continued = manifest.clone();
         let mut tail = None;
         if oldest_needed <= manifest.number {
-            // Do not carry the tail over after a new base snapshot. Otherwise a mostly idle cluster would
-            // copy the entries from before that base from run to run forever.
+            // After a new base snapshot, do not carry the last log entries (the tail) over to the next backup
+            // round. Otherwise a mostly idle cluster would copy the entries from before that snapshot from
+            // file to file forever.
             let has_new_base = manifest
                 .groups
                 .iter()

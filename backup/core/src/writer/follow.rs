@@ -1,4 +1,4 @@
-//! Reads the log entries that a place lacks, and fetches a snapshot of each group whose log has a gap or has
+//! Reads the log entries that a backup lacks, and fetches a snapshot of each group whose log has a gap or has
 //! grown too long.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,25 +13,25 @@ use crate::lines::{cursors, has_diverged};
 use crate::place::BackupStorage;
 use crate::source::BackupSource;
 
-/// Number of snapshot bytes after which the logs are read again, so that the stores continue to retain the
-/// unread entries.
+/// After this many bytes of snapshots have been fetched, the logs are read again, so that the metadata
+/// daemons continue to retain the entries that are not yet backed up.
 const BASE_BYTES_PER_PASS: u64 = 256 << 20;
-/// Approximate total size of the base snapshots that one round replaces. Together with `RENEWED_GROUPS_MAX`,
-/// this limit keeps cuts frequent.
+/// Approximate total size of the base snapshots that one backup round replaces. Together with
+/// `RENEWED_GROUPS_MAX`, this limit keeps rounds short, so that backups stay frequent.
 const RENEWED_BYTES_MAX: u64 = 64 << 20;
 const RENEWED_GROUPS_MAX: usize = 32;
-/// Maximum number of times that a round waits `SNAPSHOT_WAIT` for stores to finish taking a snapshot. After
-/// that, the next round continues the work.
+/// Maximum number of times that a backup round waits `SNAPSHOT_WAIT` for metadata daemons to finish taking a
+/// snapshot. After that, the next round continues the work.
 const SNAPSHOT_WAITS_MAX: usize = 50;
 const SNAPSHOT_WAIT: Duration = Duration::from_millis(200);
 
 /// The reason why a group needs a new base snapshot.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum BaseRenewal {
-    /// The group's log does not continue from the last entry stored in the place.
+    /// The group's log does not continue from the last entry stored in the backup.
     Gap,
-    /// The stored log is too long or too old, so old runs should be dropped. The entries after `index_min`
-    /// are in the runs numbered `log_from` and higher.
+    /// The backed-up log is too long or too old, so its old record sequences (runs) should be dropped. The
+    /// entries after `index_min` are in the runs numbered `log_from` and higher.
     LongLog { index_min: u64, log_from: u64 },
 }
 
@@ -39,17 +39,17 @@ pub(super) enum BaseRenewal {
 #[derive(Debug, Default)]
 pub(super) struct LogPassResult {
     pub has_gaps: bool,
-    /// Whether the pass read an entry that may be before the cut, or found that such an entry may still be in
-    /// flight.
+    /// Whether this read of the logs found an entry that may be earlier than the instant being backed up, or
+    /// found that such an entry may still be in flight.
     pub is_open: bool,
 }
 
 impl<P: BackupStorage> BackupWriter<P> {
-    /// Reads all entries that the groups have committed. Full files are written to the place immediately, but
-    /// become part of a backup only with the next cut.
+    /// Reads all log entries that the groups have committed. Each backup file is written as soon as it is
+    /// full, but becomes part of a backup only when the next manifest is written.
     ///
     /// # Errors
-    /// Fails if the cluster or the place does not respond.
+    /// Fails if the cluster or the backup's disk or bucket does not respond.
     pub async fn follow(&mut self, source: &impl BackupSource) -> Result<(), BackupError> {
         self.plan_renewals(source.now());
         let mut waits = 0;
@@ -151,8 +151,8 @@ impl<P: BackupStorage> BackupWriter<P> {
         Ok(())
     }
 
-    /// Schedules new base snapshots for the groups that depend on the oldest runs, if the log is too long or
-    /// too old.
+    /// If the backed-up log is too long or too old, schedules new base snapshots for the groups that depend
+    /// on its oldest record sequences (runs).
     fn plan_renewals(&mut self, now: Time) {
         if !self.renewals.is_empty() {
             return;
@@ -173,7 +173,7 @@ impl<P: BackupStorage> BackupWriter<P> {
         }
     }
 
-    /// Fetches the scheduled base snapshots. Returns whether a store is still taking a snapshot.
+    /// Fetches the scheduled base snapshots. Returns whether a metadata daemon is still taking a snapshot.
     async fn renew(&mut self, source: &impl BackupSource) -> Result<bool, BackupError> {
         let mut is_waiting = false;
         let mut bytes = 0;
@@ -199,8 +199,9 @@ impl<P: BackupStorage> BackupWriter<P> {
         Ok(is_waiting)
     }
 
-    /// Copies a snapshot of `group` that covers at least `index_min` to the place. Returns `None` if the
-    /// store has no such snapshot yet, or replaced the snapshot while it was being read.
+    /// Copies a snapshot of `group` that covers the log at least up to `index_min` into the backup folder.
+    /// Returns `None` if the metadata daemon has no such snapshot yet, or replaced the snapshot while it was
+    /// being read.
     async fn fetch_base(
         &self,
         source: &impl BackupSource,
@@ -235,7 +236,7 @@ impl<P: BackupStorage> BackupWriter<P> {
     }
 }
 
-/// A group's base snapshot that has been written to the place.
+/// A group's base snapshot that has been written to the backup folder.
 struct BaseSnapshot {
     run: pb::BackupRun,
     index: u64,
@@ -267,15 +268,16 @@ fn base_bytes(group: &pb::BackupGroup) -> u64 {
     group.base.map_or(0, |base| base.bytes)
 }
 
-/// Returns the lowest run number that any of `groups` still needs, or `u64::MAX` if they need no run.
+/// Returns the number of the oldest sequence of log records (run) that any of `groups` still needs, or
+/// `u64::MAX` if they need none.
 pub(super) fn oldest_needed<'a>(groups: impl IntoIterator<Item = &'a pb::BackupGroup>) -> u64 {
     let logged = groups.into_iter().map(|group| group.log_from).filter(|&number| number != 0);
     logged.min().unwrap_or(u64::MAX)
 }
 
-/// Returns whether the log is long enough to warrant new base snapshots. Runs that the next manifest will
-/// drop are not counted, because a bucket's writer reads the logs many times between manifests, and would
-/// otherwise fetch bases each time.
+/// Returns whether the log is long enough to warrant new base snapshots. The parts of the log (runs) that the
+/// next manifest will drop are not counted, because a bucket's writer reads the logs many times between
+/// manifests, and would otherwise fetch snapshots each time.
 fn is_long(
     log: &[pb::BackupRun],
     groups: &BTreeMap<GroupId, pb::BackupGroup>,

@@ -1,4 +1,4 @@
-//! Removes expired manifests from a place, and the files that no remaining manifest references.
+//! Removes expired manifests from a backup folder, and the files that no remaining manifest references.
 //!
 //! Files with a higher number than the newest manifest are always kept. A janitor that was replaced long ago
 //! therefore cannot remove anything that another janitor needs (BK-3).
@@ -15,11 +15,12 @@ use crate::place::{BackupStorage, PlaceListing, delete};
 use crate::source::BackupSource;
 
 impl<P: BackupStorage> BackupWriter<P> {
-    /// Checks that this writer's newest manifest is still the newest in the place, and that none of its files
-    /// is missing.
+    /// Checks that this writer's newest manifest is still the newest on the disk or bucket, and that none of
+    /// the manifest's files is missing.
     ///
     /// # Errors
-    /// Fails if the place does not respond or has lost files, or if another janitor has written to it.
+    /// Fails if the disk or bucket does not respond or has lost files, or if another janitor has written to
+    /// it.
     pub async fn check(&self) -> Result<PlaceListing, BackupError> {
         let listing = PlaceListing::read(&self.place).await?;
         let last = self.draft.number - 1;
@@ -38,8 +39,8 @@ impl<P: BackupStorage> BackupWriter<P> {
         Ok(listing)
     }
 
-    /// Removes the manifests and files that are no longer needed, unless a drill holds the backups
-    /// (`is_held`).
+    /// Removes the manifests and files that are no longer needed, unless a trial restore (drill) is using the
+    /// backups (`is_held`).
     ///
     /// # Errors
     /// Fails in the same cases as [`BackupWriter::check`].
@@ -63,7 +64,7 @@ impl<P: BackupStorage> BackupWriter<P> {
         Ok(())
     }
 
-    /// Returns the numbers of the manifests that the place must currently keep.
+    /// Returns the numbers of the manifests that must not be deleted yet.
     pub(super) fn retained(&self, source: &impl BackupSource) -> BTreeSet<u64> {
         let cuts =
             self.manifests.values().map(|manifest| (manifest.number, Time(manifest.cut))).collect::<Vec<_>>();

@@ -1,5 +1,5 @@
-//! Applies committed entries to the state, group by group: short runs within the turn, and long runs as jobs
-//! (CO-17).
+//! Applies committed log entries to the state, group by group. Short sequences of entries (runs) are applied
+//! within the current event loop iteration (turn), and long ones as background jobs (CO-17).
 //!
 //! A group with a running job is *behind*. For entries that raft commits meanwhile, only the commit index is
 //! recorded, and the entries are read from the log when it is time to apply them.
@@ -15,31 +15,34 @@ use crate::replica::GroupReplica;
 use crate::replicas::{Answer, GroupError, Replicas};
 use crate::storage::{GroupCommit, GroupId, LogStore, SnapshotStore, StateStore, StorageError};
 
-/// Number of changed rows after which a state commit is closed. The remaining entries go into the next
-/// commit.
+/// Number of changed rows after which no more log entries are added to a batch of state changes. The
+/// remaining entries go into the next batch.
 pub(crate) const ROWS_PER_CHANGE: usize = 256;
-/// Maximum bytes of entries that a group that is behind reads from its log in one step.
+/// Maximum bytes of entries that a group reads from its log in one step, while it is catching up on committed
+/// but unapplied entries.
 pub(crate) const BACKLOG_BYTES: u64 = 128 << 10;
-/// Once a turn has applied this multiple of a short run's maximum size, all further runs in the turn become
-/// jobs.
+/// Limits the log entries that one event loop iteration (turn) applies itself, as a multiple of the size
+/// limit for one short sequence of entries (run). Beyond that, all further entries in the turn are applied by
+/// background jobs.
 const SHORT_RUNS_PER_TURN: u64 = 4;
 /// A store *lags* while the groups that it follows have more than this many committed but unapplied entries
 /// (CO-19).
 const LAG_ENTRIES: u64 = 1024;
-/// Bulk writes that are held back for lagging followers are let through during `OPEN_TICKS` out of every
-/// `HOLD_TICKS`. An idle host wakes at least once within `OPEN_TICKS`.
+/// Bulk writes that are delayed because followers lag are still admitted during `OPEN_TICKS` out of every
+/// `HOLD_TICKS` ticks. An idle host wakes at least once within `OPEN_TICKS`.
 const HOLD_TICKS: u64 = 50;
 const OPEN_TICKS: u64 = 3;
 
-/// The jobs of a store.
+/// Tracks the background jobs that apply committed log entries for this store's groups.
 pub(crate) struct Jobs<M: Machine, T> {
-    /// Maximum size of a run that is applied within a turn. If `None`, all runs are applied within the turn.
+    /// Maximum size of a sequence of log entries that is applied in the event loop instead of by a background
+    /// job. If `None`, all entries are applied in the event loop.
     short_bytes: Option<u64>,
     pool: Option<ApplyPool<M, T>>,
-    /// The short runs that the current turn has collected for the thread pool. `None` if the turn applies
-    /// them itself.
+    /// The short sequences of log entries that the current event loop iteration has collected for the thread
+    /// pool. `None` if the iteration applies them itself.
     parallel_runs: Option<Vec<ApplyJob<M, T>>>,
-    /// Bytes that this turn has applied, per thread.
+    /// Bytes of log entries that the current event loop iteration has applied, per thread.
     turn_bytes: u64,
     last_number: u64,
     new: Vec<ApplyJob<M, T>>,
@@ -108,14 +111,15 @@ impl<M: Machine, T> Jobs<M, T> {
 }
 
 impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S, P> {
-    /// Enables jobs: from now on, runs of more than `short_bytes` become jobs. The host must
-    /// [take](Replicas::take_jobs) the jobs after each half of a turn.
+    /// Enables background jobs: from now on, a sequence of log entries larger than `short_bytes` is applied
+    /// by a job. The host must [take](Replicas::take_jobs) the jobs after each half of an event loop
+    /// iteration (turn).
     pub fn use_jobs(&mut self, short_bytes: u64) {
         self.jobs.short_bytes = Some(short_bytes);
     }
 
-    /// Enables parallel application: from now on, a turn with many entries runs its short runs on the given
-    /// thread pool.
+    /// Enables parallel application of log entries: from now on, an event loop iteration with many entries
+    /// applies each group's short sequence of entries on the given thread pool.
     pub fn use_thread_pool(&mut self, pool: ApplyPool<M, S::Table>) {
         self.jobs.pool = Some(pool);
     }
@@ -125,15 +129,16 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         std::mem::take(&mut self.jobs.new)
     }
 
-    /// Hands back a job's result. The next turn stores it and replies to its callers. Must not be called
-    /// between the two halves of a turn.
+    /// Submits the result of a background job that applied log entries. The next event loop iteration (turn)
+    /// stores the result and replies to the commands' callers. Must not be called between the two halves of a
+    /// turn.
     pub fn finish_job(&mut self, finished: FinishedJob<M::Effect>) {
         self.dirty.insert(finished.group);
         self.jobs.finished.push(finished);
     }
 
-    /// Returns the groups that are behind and can continue, because they have no running job and their state
-    /// is not congested.
+    /// Returns the groups that have unapplied committed entries and can apply them now, because they have no
+    /// running job and writes to their state are not congested.
     pub(crate) fn unblocked(&self) -> impl Iterator<Item = GroupId> + '_ {
         let is_free = |id: &GroupId| self.replicas.get(id).is_none_or(|replica| replica.job.is_none());
         self.jobs.behind.iter().copied().filter(is_free).filter(|&id| !self.state.is_congested(id))
@@ -155,15 +160,15 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         replica.is_raft_leader() && !replica.is_alone() && !replica.membership().voters.iter().any(is_fit)
     }
 
-    /// Returns whether the group's bulk writes must currently wait for its followers. A few are always let
-    /// through, because a store may lag forever due to other groups that are not throttled, since their other
-    /// followers keep up.
+    /// Returns whether the group's bulk writes must currently wait for its followers to catch up. A few
+    /// writes are always admitted, because a follower may lag forever: it may be overloaded by other groups,
+    /// which are not throttled because their other followers keep up.
     pub fn holds_bulk_writes(&self, id: GroupId) -> bool {
         self.ticks % HOLD_TICKS >= OPEN_TICKS && self.is_ahead_of_all(id)
     }
 
-    /// Runs in the first half of a turn. For the groups that this store leads, stores job results and applies
-    /// committed entries, unless they include a membership change.
+    /// Stores job results and applies committed entries for the groups that this store leads, unless the
+    /// entries include a membership change. Runs in the first half of an event loop iteration (turn).
     pub(crate) fn apply_led(
         &mut self,
         committed: &mut Vec<(GroupId, Vec<Entry>)>,
@@ -179,8 +184,9 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         self.apply(finished, decided.into_iter().collect())
     }
 
-    /// Runs in the second half of a turn, and applies everything that remains for `groups`. By now, the
-    /// commitment of any membership changes is durable.
+    /// Applies all remaining job results and committed entries of `groups`. Runs in the second half of an
+    /// event loop iteration (turn), when the commit index that covers any membership change is already
+    /// durable.
     pub(crate) fn apply_rest(
         &mut self,
         groups: &BTreeSet<GroupId>,
@@ -318,8 +324,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             return Ok(());
         }
         for &id in groups {
-            // A replica that is behind may have been added back by a later entry, in which case the other
-            // members rely on its log.
+            // A removed replica that has not applied all entries yet may have been added back by a later
+            // entry, in which case the other members rely on its log.
             let gone = self.replicas.get(&id).is_some_and(|replica| {
                 !replica.is_member()
                     && replica.is_removal_known()

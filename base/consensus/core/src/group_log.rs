@@ -1,5 +1,5 @@
 //! One group's log, as raft reads it. The log's bounds and newest entries are in memory, and the rest is read
-//! from the store.
+//! from the log store.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -13,7 +13,7 @@ use crate::membership::Membership;
 use crate::storage::{GroupId, LogState, LogStore, SnapshotMeta, StorageError};
 
 /// Limits for the entries that are cached in memory until they are applied. A group that lags further behind
-/// reads them from the store again.
+/// reads them from the log store again.
 const CACHE_ENTRIES_MAX: usize = 4096;
 const CACHE_BYTES_MAX: usize = 2 << 20;
 
@@ -32,8 +32,8 @@ pub(crate) struct GroupLog<L> {
     cache_bytes: usize,
     /// The snapshot that can be sent to a follower.
     snapshot: Option<SnapshotMeta>,
-    /// Log index of the applied membership. A snapshot with an older membership is not sent, because it may
-    /// date from an earlier period in which the follower was a member.
+    /// Log index of the last applied membership change. A snapshot with an older membership is not sent to a
+    /// follower, because it may date from before that follower was removed and added again.
     members_index: u64,
     /// Whether raft has requested a snapshot when no suitable one existed.
     snapshot_asked: Cell<bool>,
@@ -53,7 +53,7 @@ impl<L: LogStore> GroupLog<L> {
         membership: &Membership,
         snapshot: Option<SnapshotMeta>,
     ) -> Self {
-        // Entries that the snapshot covers count as truncated, even if the store still has them.
+        // Entries that the snapshot covers count as truncated, even if the log store still has them.
         let last = state.last.max(before.0);
         let conf = membership.to_conf();
         let cache = VecDeque::new();
@@ -186,9 +186,9 @@ impl<L: LogStore> Storage for GroupLog<L> {
         if self.cached(low).is_none() {
             return self.store.entries(self.group, low, high, max_bytes).or_else(|error| {
                 self.failure.replace(Some(error));
-                // Raft accepts `LogTemporarilyUnavailable` only where it can wait, and panics elsewhere. It
-                // always accepts fewer entries than it requested. The host sees the recorded failure and
-                // stops before it acts on the result.
+                // Raft accepts `LogTemporarilyUnavailable` only where it can wait, and panics elsewhere.
+                // Returning fewer entries than requested is always safe. The host sees the recorded read
+                // failure and stops before it acts on the incomplete result.
                 if context.can_async() {
                     Err(raft::Error::Store(RaftStorageError::LogTemporarilyUnavailable))
                 } else {

@@ -1,11 +1,11 @@
-//! Keeps entries that a snapshot already covers until the backup readers have read them (CO-15).
+//! Keeps log entries that a snapshot already covers until the backup readers have read them (CO-15).
 //!
-//! Raft and the snapshot policy are unaware of these entries, and consider the log truncated. Only the
-//! removal of the entries from the store is delayed. So holding entries never triggers a snapshot, and held
-//! entries can be dropped at any time. The reader then encounters a gap, and fetches a snapshot.
+//! Raft and the snapshot policy are unaware of these *held* entries, and consider the log truncated. Only the
+//! removal of the entries from the log store is delayed. So holding entries never triggers a snapshot, and
+//! held entries can be dropped at any time. The reader then encounters a gap, and fetches a snapshot.
 //!
-//! Readers are tracked only in memory, and only by the leader that they contact. A start removes the entries
-//! that the previous run was holding.
+//! Readers are tracked only in memory, and only by the leader that they contact. A restart removes the
+//! entries that were held before it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,28 +16,31 @@ use crate::open::FOUNDED;
 use crate::replicas::{GroupError, Replicas};
 use crate::storage::{GroupId, LogStore, SnapshotStore, StateStore};
 
-/// How long entries are kept for a reader after its last request.
+/// How long log entries are kept for a backup reader after its last request.
 pub const READER_TIME: Duration = Duration::from_secs(120);
-/// Maximum number of tracked readers. A cluster has four places (backup destinations). An additional reader
+/// Maximum number of tracked backup readers. A cluster has four backup destinations. An additional reader
 /// replaces the least recently active one.
 const READERS_MAX: usize = 16;
-/// Default limit for held bytes, until [`Replicas::hold_at_most`] sets another.
+/// Default limit on the bytes of log entries that are kept only for backups, until [`Replicas::hold_at_most`]
+/// sets another.
 const HELD_BYTES_MAX: u64 = 1 << 30;
 
 /// The earliest cursor position from which a log can be read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ReadableLogStart {
-    /// The index of the earliest cursor, or 0 if the log has every entry since the group was founded.
+    /// The earliest log index after which a reader can continue, or 0 if the log has every entry since the
+    /// group was created.
     pub(crate) index: u64,
     /// The term at `index`, or `None` if the log still contains that entry.
     pub(crate) term: Option<u64>,
 }
 
-/// The entries of a group that its snapshot covers but that the store still has.
+/// The log entries of a group that its snapshot covers, but that have not been removed from the log store
+/// yet.
 #[derive(Debug, Clone, Copy)]
 struct HeldEntries {
     start: ReadableLogStart,
-    /// Estimated size of the held entries.
+    /// Estimated size of the log entries that are kept only for backups.
     bytes: u64,
 }
 
@@ -53,7 +56,8 @@ pub(crate) struct HeldLogs {
     readers: BTreeMap<u64, HeldLogReader>,
     groups: BTreeMap<GroupId, HeldEntries>,
     bytes_max: u64,
-    /// Whether something has changed that may allow or require removing held entries.
+    /// Whether something has changed that may allow or require removing log entries that are kept for
+    /// backups.
     has_changed: bool,
     releases: u64,
 }
@@ -71,8 +75,8 @@ impl Default for HeldLogs {
 }
 
 impl HeldLogs {
-    /// Records a request from a reader, and returns its cursors. Returns `None` for reader 0, which is not
-    /// tracked.
+    /// Records a request from a backup reader, and returns its position in each group's log. Returns `None`
+    /// for reader 0, which is not tracked.
     pub(crate) fn record_request(
         &mut self,
         reader: u64,
@@ -91,20 +95,21 @@ impl HeldLogs {
         Some(&mut reader.cursors)
     }
 
-    /// Returns the earliest reader cursor for the group that is not before `start`.
+    /// Returns the position of the slowest backup reader in the group's log, ignoring positions before
+    /// `start`.
     pub(crate) fn first_cursor(&self, id: GroupId, start: ReadableLogStart) -> Option<u64> {
         let cursors = self.readers.values().filter_map(|reader| reader.cursors.get(&id).copied());
         cursors.filter(|&index| index >= start.index).min()
     }
 
-    /// Records that a new snapshot covers another `bytes` of the group's log, which the store has from
-    /// `start` onwards.
+    /// Records that a new snapshot covers another `bytes` of the group's log. The log store still has the
+    /// entries from `start` onwards, for backups to read.
     pub(crate) fn hold(&mut self, id: GroupId, start: ReadableLogStart, bytes: u64) {
         self.groups.entry(id).or_insert(HeldEntries { start, bytes: 0 }).bytes += bytes;
         self.has_changed = true;
     }
 
-    /// Records that the store no longer has any entries that the group's snapshot covers.
+    /// Records that the log store no longer has any entries that the group's snapshot covers.
     pub(crate) fn forget(&mut self, id: GroupId) {
         self.groups.remove(&id);
     }
@@ -113,8 +118,8 @@ impl HeldLogs {
         self.groups.values().map(|held| held.bytes).sum()
     }
 
-    /// If the held entries have reached their limit, drops the earliest cursor of the group that holds the
-    /// most, and returns that group.
+    /// If the log entries kept for backups have reached their size limit, finds the group that keeps the
+    /// most, forgets the position of its slowest reader, and returns that group.
     fn drop_slowest(&mut self) -> Option<GroupId> {
         let largest = self.groups.iter().max_by_key(|(_, held)| held.bytes);
         let (&id, held) = largest.filter(|_| self.bytes() >= self.bytes_max)?;
@@ -129,27 +134,28 @@ impl HeldLogs {
 }
 
 impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S, P> {
-    /// Limits the bytes that are held for readers, and removes the entries that exceed the limit or are no
-    /// longer needed. A limit of 0 holds nothing. `now` is the monotonic time.
+    /// Limits the bytes of log entries that are kept only for backup readers, and removes the entries that
+    /// exceed the limit or are no longer needed. A limit of 0 keeps none. `now` is the monotonic time.
     pub fn hold_at_most(&mut self, bytes: u64, now: Duration) {
         self.held.has_changed |= bytes < self.held.bytes_max;
         self.held.bytes_max = bytes;
         self.release_logs(now);
     }
 
-    /// Returns approximately how many bytes of the log are kept only for readers.
+    /// Returns approximately how many bytes of the log are kept only for backup readers.
     pub fn held_bytes(&self) -> u64 {
         self.held.bytes()
     }
 
-    /// Returns when the next reader expires, at which time an idle store should call
-    /// [`Replicas::hold_at_most`].
+    /// Returns when the next inactive backup reader expires. An idle store should then call
+    /// [`Replicas::hold_at_most`] to remove the log entries kept for that reader.
     pub fn held_until(&self) -> Option<Duration> {
         let oldest = self.held.readers.values().map(|reader| reader.last_request_at).min();
         oldest.filter(|_| !self.held.groups.is_empty()).map(|last_request_at| last_request_at + READER_TIME)
     }
 
-    /// Returns how many times held entries have been removed. Each removal leaves disk space to reclaim.
+    /// Returns how many times log entries that were kept for backups have been removed. Each removal leaves
+    /// disk space to reclaim.
     pub fn releases(&self) -> u64 {
         self.held.releases
     }
@@ -166,7 +172,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Some(ReadableLogStart { index, term: Some(term) })
     }
 
-    /// Removes the held entries that no reader needs, and those beyond the limit.
+    /// Removes the log entries kept for backups that no reader needs any more, and those beyond the size
+    /// limit.
     pub(crate) fn release_logs(&mut self, now: Duration) {
         let readers = self.held.readers.len();
         self.held.readers.retain(|_, reader| now < reader.last_request_at + READER_TIME);
@@ -201,8 +208,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             }
         };
         self.held.releases += 1;
-        // Treat a failure like a snapshot that cannot be written: the host continues, and the next truncation
-        // removes these entries too.
+        // Treat a failed truncation like a snapshot that cannot be written: the host continues, and the next
+        // truncation removes these entries too.
         if let Err(error) = self.log.truncate(id, first) {
             self.snapshot_failed = Some(GroupError { group: id, error });
         }

@@ -58,8 +58,8 @@ pub(crate) fn run<M: Machine>(
     Ok(CommandRun { batch, hash, entries: ran })
 }
 
-/// Commands of one group, together with the state that precedes them. The group applies nothing else until
-/// the result is returned.
+/// A background job that applies commands of one group, starting from the state that precedes them. The group
+/// applies nothing else until the job's result is returned.
 #[must_use = "its group waits for the result"]
 pub struct ApplyJob<M, T> {
     pub(crate) group: GroupId,
@@ -84,10 +84,12 @@ impl<M: Machine, T: Table> ApplyJob<M, T> {
     }
 }
 
-/// A thread pool that applies the short runs of a busy turn in parallel.
+/// A thread pool that applies the log entries of several groups in parallel, when an event loop iteration has
+/// many short sequences of entries.
 pub struct ApplyPool<M: Machine, T> {
     pub threads: u64,
-    /// Minimum number of entries, in more than one group, that a turn must apply for the pool to be used.
+    /// The pool is used only if an event loop iteration has at least this many log entries to apply, in more
+    /// than one group.
     pub entries_min: usize,
     pub run: RunAll<M, T>,
 }

@@ -15,7 +15,8 @@ use crate::storage::StorageError;
 pub struct End {
     /// Sequence number of the last write.
     pub sequence: u64,
-    /// The number of the newest rewrite file (0 if no such file exists), and the length of its written part.
+    /// The number of the newest file to which raft-engine has rewritten old records (0 if no such file
+    /// exists), and the length of its written part.
     pub moved: (u64, u64),
 }
 
@@ -41,8 +42,8 @@ impl End {
     }
 }
 
-/// Returns how many of a log's oldest files are stale. `numbers` lists the numbers of all its files, in
-/// order.
+/// Returns how many of a log's oldest files are stale, that is, precede the last gap in the file numbers.
+/// `numbers` lists the numbers of all the log's files, in order.
 ///
 /// # Errors
 /// Returns a damage error if a needed file is missing.
@@ -58,8 +59,8 @@ pub fn stale_files(numbers: &[u64], may_have_gaps: bool) -> Result<usize, Storag
     }
 }
 
-/// Finds a group that the stale files mention but that is unknown to the rest of the log. Groups are removed
-/// only by an explicit record, so such a group means that a needed file was lost.
+/// Finds a group that appears in obsolete (stale) log files but is unknown to the rest of the log. Groups are
+/// removed only by an explicit record, so such a group means that a needed file was lost.
 pub fn lost_group<G: PartialEq>(named: impl IntoIterator<Item = G>, known: &[G]) -> Option<G> {
     named.into_iter().find(|group| !known.contains(group))
 }

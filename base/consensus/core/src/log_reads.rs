@@ -23,17 +23,17 @@ use crate::storage::{GroupId, LogStore, SnapshotStore, StateStore, StorageError}
 
 /// Maximum size of the entries or rows in one reply, unless its first entry alone is larger.
 pub const REPLY_BYTES: usize = 2 << 20;
-/// Maximum number of entries that one request reads. Each entry may cost a page read, which takes
-/// microseconds. A reader sends a request only every few turns, so this must be several times the number of
-/// requests that a turn admits.
+/// Maximum number of log entries that one request reads. Each entry may cost a page read, which takes
+/// microseconds. A backup reader sends a request only every few event loop iterations, so to let it keep up,
+/// this must be several times the number of client requests that one iteration admits.
 const REPLY_ENTRIES: u64 = 4096;
 /// Maximum size of an entry in a reply. A larger entry might not fit in a message together with the log ends
 /// of all other groups.
 const ENTRY_BYTES_MAX: usize = MESSAGE_BYTES_MAX - (64 << 10);
 /// Maximum number of waiting requests. Further requests are rejected as busy.
 const WAITING_MAX: usize = 32;
-/// Maximum time to wait for confirmation. Groups that are still unconfirmed after this time are omitted from
-/// the reply.
+/// Maximum time to wait for confirmation that this store still leads the requested groups. Groups that are
+/// still unconfirmed after this time are omitted from the reply.
 const CONFIRM_MAX: Duration = Duration::from_secs(2);
 
 /// The outcome of a [`Replicas::read_log`] request.
@@ -65,7 +65,7 @@ impl LogReads {
         self.0.iter().any(|read| read.unconfirmed.is_empty())
     }
 
-    /// Records the read tickets that half a turn has confirmed or lost.
+    /// Records which leadership checks (read tickets) have just been confirmed or have failed.
     pub(crate) fn settle(&mut self, confirmed: &[ReadTicket], lost: &[ReadTicket]) {
         for read in &mut self.0 {
             read.confirmed.extend(confirmed.iter().filter_map(|ticket| read.unconfirmed.remove(ticket)));
@@ -87,14 +87,15 @@ impl LogReads {
 struct LogReplyBudget {
     bytes: usize,
     entries: u64,
-    /// Whether the next part is the reply's first, which always includes at least one entry, however large.
+    /// Whether the reply is still empty. The first group in a reply always gets at least one entry, however
+    /// large.
     is_first: bool,
 }
 
 impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S, P> {
     /// Submits a request for logs or a snapshot. `group` must be the first group in `op`
-    /// ([`pb::ReadLog::check`]), and the caller's clock must have observed `op.cut`.
-    /// [`Replicas::answer_log_read`] returns the reply.
+    /// ([`pb::ReadLog::check`]), and the caller must have advanced its hybrid clock to the backup's instant,
+    /// `op.cut`. [`Replicas::answer_log_read`] returns the reply.
     pub fn read_log(
         &mut self,
         group: GroupId,
@@ -123,7 +124,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Ok(ticket)
     }
 
-    /// Answers one request that is ready. Call this after every turn.
+    /// Answers one log read request that is ready. Call this after every event loop iteration (turn).
     ///
     /// # Errors
     /// Fails if the log, the state or a snapshot cannot be read. The host must then stop.
@@ -147,8 +148,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Ok(Some(LogAnswer { ticket, group, reply: Some(reply) }))
     }
 
-    /// Records the positions from which a reader will continue. Uses the cursors in the request, because the
-    /// reply may be lost.
+    /// Records the log positions from which a backup reader will continue. Uses the positions in the request
+    /// and not those in the reply, because the reply may be lost.
     fn note_reader(&mut self, op: &pb::ReadLog, group: GroupId, reply: &pb::ReadLogReply, now: Duration) {
         let start = self.log_start(group).map_or(0, |start| start.index);
         let Some(cursors) = self.held.record_request(op.reader, now) else { return };
@@ -247,7 +248,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
     }
 
     /// Returns as many of the entries after `index`, up to `last`, as the budget allows. `last` is a leader's
-    /// applied index, so it is past the founding index.
+    /// applied index, so it is greater than the index at which a new group's log begins.
     fn entries_after(
         &self,
         id: GroupId,

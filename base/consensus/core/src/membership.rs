@@ -1,4 +1,4 @@
-//! The stores that replicate a group.
+//! The membership of a raft group: the metadata daemons (stores) that replicate it.
 
 use eggs_proto::{StoreId, pb};
 use protobuf::Message as _;

@@ -102,8 +102,8 @@ impl MemoryLog {
         self.inner.lock().fail_next = Some((why.to_owned(), FailedWriteEffect::All));
     }
 
-    /// Makes the next write fail partway: only the entries of groups that [only
-    /// append](LogWrite::only_appends) are written.
+    /// Makes the next write fail partway: only the entries of groups whose write
+    /// [only appends](LogWrite::only_appends) to their log are written.
     pub fn fail_within_next(&self, why: &str) {
         self.inner.lock().fail_next = Some((why.to_owned(), FailedWriteEffect::Appended));
     }
@@ -317,7 +317,8 @@ pub struct MemoryState {
     /// Number of rows changed by commits with applied index 0, that is, while a state is removed or replaced.
     restored_rows: usize,
     deletes_at_once: bool,
-    /// The progress of slow checks, or `None` if checks complete immediately.
+    /// The progress of simulated slow verifications of the groups' states, or `None` if verifications
+    /// complete immediately.
     checks: Option<Checks>,
 }
 
@@ -328,8 +329,8 @@ struct Checks {
 }
 
 impl MemoryState {
-    /// Maximum number of rows that one turn may delete or store for states that are being removed or replaced
-    /// (CO-14).
+    /// Maximum number of rows that one event loop iteration may delete or store for states that are being
+    /// removed or replaced (CO-14).
     pub const RESTORED_ROWS_MAX: usize = PAGE_ROWS + DELETIONS_PER_STEP;
 
     /// Returns the number of rows deleted or stored for removed or replaced states since the last call.
@@ -342,8 +343,8 @@ impl MemoryState {
         self.deletes_at_once = true;
     }
 
-    /// Forgets all checks. If `are_slow` is true, each later check keeps running until
-    /// [`MemoryState::end_check`] completes it.
+    /// Forgets all verifications (checks) of the groups' states. If `are_slow` is true, each later
+    /// verification keeps running until [`MemoryState::end_check`] completes it.
     pub fn reset_checks(&mut self, are_slow: bool) {
         self.checks = are_slow.then(Checks::default);
     }
@@ -352,7 +353,7 @@ impl MemoryState {
         self.checks.as_ref().is_some_and(|checks| !checks.running.is_empty())
     }
 
-    /// Completes the oldest running check.
+    /// Completes the oldest running verification of a group's state.
     pub fn end_check(&mut self) {
         if let Some(checks) = &mut self.checks {
             checks.ended.extend(checks.running.pop_front());
@@ -519,8 +520,8 @@ fn hash_of(rows: &[Row]) -> StateHash {
     })
 }
 
-/// Serializes a snapshot as the applied row of `meta`, its `bytes` (u64), and then all keys and values. Each
-/// item is preceded by its length (u32).
+/// Serializes a snapshot as the index, term, hash and membership in `meta` (the applied row), then
+/// `meta.bytes` (u64), and then all keys and values. Each item is preceded by its length (u32).
 fn stored(meta: &SnapshotMeta, rows: &[Row]) -> Vec<u8> {
     let SnapshotMeta { index, term, hash, bytes, membership } = meta.clone();
     let applied = AppliedRow { index, term, hash, membership }.to_bytes();

@@ -29,9 +29,9 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         !self.peers.is_empty() || !self.awake.is_empty() || !self.unsettled.is_empty()
     }
 
-    /// Returns the number of ticks, at least one, until the host next acts on its own. For an idle host, that
-    /// is the next heartbeat (CO-5). If no input arrives, these ticks may be processed together, using
-    /// [`Replicas::pass`] for all but the last.
+    /// Returns the number of ticks, at least one, until the host next has work to do without any input. For
+    /// an idle host, that work is the next heartbeat (CO-5). If no input arrives, these ticks may be
+    /// processed together, using [`Replicas::pass`] for all but the last.
     pub fn rest_ticks(&self) -> u64 {
         let rests = self.awake.is_empty()
             && self.unsettled.is_empty()
@@ -139,7 +139,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             return Ok(());
         };
         if vote && !replica.may_vote() {
-            // An earlier log of this replica may have acknowledged entries that the candidate lacks.
+            // Do not vote yet: a log that this replica had earlier, and has since discarded, may have
+            // acknowledged entries that the candidate lacks.
             return Ok(());
         }
         if vote && may_have_promised && replica.last_index() > 1 {
@@ -250,8 +251,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         }
         replica.tick(may_lead);
         let preferred = self.wanted.get(&id).and_then(|wanted| wanted.preferred) == Some(me);
-        // A candidate does not campaign again, because that would invalidate the votes that are in flight to
-        // it.
+        // Do not start a new election while this replica is already a candidate, because that would
+        // invalidate the votes that are in flight to it.
         let leaderless = replica.leader().is_none() && replica.node.raft.state != StateRole::Candidate;
         let votes = replica.membership().voters.contains(&me) && replica.may_vote();
         if leaderless && preferred && votes && may_lead && self.ticks.is_multiple_of(3) {
@@ -274,7 +275,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Ok(())
     }
 
-    /// Moves the groups that this store leads towards their wanted members and their preferred leader.
+    /// For each group that this store leads, takes the next step towards the desired membership and the
+    /// preferred leader.
     fn reconcile(&mut self) {
         for id in self.unsettled.clone() {
             let Some(replica) = self.replicas.get_mut(&id).filter(|replica| replica.is_raft_leader()) else {
@@ -306,7 +308,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
                         && self.ticks.is_multiple_of(TRANSFER_TICKS / 2)
                     {
                         replica.transfer(store);
-                        // The group needs ticks to notice if the transfer fails.
+                        // Keep the group awake, because it needs ticks to notice if the leadership transfer
+                        // fails.
                         self.awake.insert(id);
                         self.dirty.insert(id);
                     }
@@ -319,14 +322,14 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         }
     }
 
-    /// Prepares this store for shutdown. It hands over the groups that other stores can lead, accepts no new
-    /// leaderships, and notifies the other stores.
+    /// Prepares this store for shutdown. The store transfers the leadership of the groups that other stores
+    /// can lead, accepts no new leaderships, and notifies the other stores.
     pub fn leave(&mut self) {
         self.peers.leave();
         self.hand_over_all();
     }
 
-    /// Hands over every group that another store can lead.
+    /// Transfers the leadership of every group that another store can lead.
     fn hand_over_all(&mut self) {
         let led = self.replicas.iter().filter(|(_, replica)| replica.is_raft_leader());
         let heirs: Vec<_> = led.filter_map(|(&id, replica)| Some((id, self.successor(replica)?))).collect();
@@ -388,7 +391,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
     }
 
     /// Wakes the groups that are affected by `store` becoming reachable again. Groups that went to sleep
-    /// without it may have entries for it, and if it restarted, it no longer leads any group.
+    /// while `store` was unreachable may have entries to send to it. If `store` has restarted, it no longer
+    /// leads any group.
     fn on_peer_returned(&mut self, store: StoreId, restarted: bool) {
         for (&id, replica) in &mut self.replicas {
             let led_there = replica.leader() == Some(store);

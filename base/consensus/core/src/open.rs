@@ -24,8 +24,9 @@ use crate::storage::{
 const SAMPLES: u64 = 4;
 /// Approximate size of an entry, excluding its data.
 const ENTRY_BYTES: u64 = 64;
-/// The index and term at which a newly founded group begins, as if its genesis were a snapshot. A store that
-/// joins later lacks this position, and so receives a snapshot, which includes the membership.
+/// The index and term at which a newly created group's log begins, as if its initial state were a snapshot. A
+/// replica that joins later lacks this log position, and so receives a snapshot, which includes the
+/// membership.
 pub(crate) const FOUNDED: (u64, u64) = (1, 1);
 
 /// The durable data of a group: its log and its snapshot.
@@ -76,8 +77,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Ok(snapshot.map_or(0, |meta| meta.bytes) + self.estimate(id, before.0 + 1, log_state.last)?)
     }
 
-    /// Returns the steps that rebuild a group's state so that its log continues from it. Returns `None` if
-    /// the state is already usable, or if opening the group involves no stored rows.
+    /// Returns the steps that rebuild a group's state so that the group's log can be applied on top of it.
+    /// Returns `None` if the state is already usable, or if opening the group involves no stored rows.
     pub(crate) fn needed_rebuild(&mut self, id: GroupId) -> Result<Option<Restoring>, StorageError> {
         let Some(log_state) = self.log.load(id)?.filter(|log| !log.removed) else { return Ok(None) };
         let DurableGroupData { log_state, snapshot, before } = self.load_durable(id, log_state)?;
@@ -109,8 +110,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         }
         self.drop_diverged_log(id, &mut log_state, before)?;
         if snapshot.is_some() && log_state.first <= before.0.min(log_state.last) {
-            // The entries that the snapshot covers may have been held for readers. The first turn removes
-            // them.
+            // Entries that the snapshot covers may have been kept for backups before the restart. The first
+            // event loop iteration removes them.
             self.held.hold(id, ReadableLogStart { index: before.0, term: Some(before.1) }, 0);
         }
         log_state.last = log_state.last.max(before.0);
@@ -136,7 +137,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         let DurableGroupData { mut log_state, snapshot, before } = self.load_durable(id, log_state)?;
         let usable = if log_state.last == 0 {
             // The replica is waiting for its first snapshot. Any stored state is left over from an earlier
-            // membership.
+            // time when this store was a member of the group.
             self.discard(id);
             Some(AppliedRow::default())
         } else {
@@ -199,8 +200,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Ok(bytes / samples.max(1) * count)
     }
 
-    /// Empties a log that diverges from the snapshot. This happens if another store's snapshot was installed,
-    /// and the process crashed before the log was restarted after that snapshot.
+    /// Empties a log that diverges from the snapshot. This happens if the process crashed after installing
+    /// another store's snapshot, but before resetting the log to continue from that snapshot.
     fn drop_diverged_log(
         &mut self,
         id: GroupId,
@@ -223,7 +224,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Ok(())
     }
 
-    /// Returns the applied row of the stored state, if the log can continue from that state.
+    /// Returns the stored state's record of its applied index (the applied row), if the log can continue from
+    /// that state.
     fn usable_state(
         &self,
         id: GroupId,
@@ -260,9 +262,9 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Ok((hash == applied.hash).then_some(applied))
     }
 
-    /// Rebuilds the state from durable data: from the snapshot, from the genesis of a founded group, or as an
-    /// empty state. All steps run immediately, which is acceptable because either the host is not serving yet
-    /// or the group has no rows.
+    /// Rebuilds the state from durable data: from the snapshot, from the initial state of a newly created
+    /// group, or as an empty state. All steps run immediately, which is acceptable because either the host is
+    /// not serving yet or the group has no rows.
     fn rebuild(
         &mut self,
         id: GroupId,
@@ -306,7 +308,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Ok(())
     }
 
-    /// Writes the founding records of several groups in one log write.
+    /// Records the creation and initial voters of several groups in one log write.
     pub(crate) fn write_founding(&mut self, groups: &[(GroupId, Vec<StoreId>)]) -> Result<(), StorageError> {
         let (commit, term) = FOUNDED;
         let hard = HardState { term, commit, ..HardState::default() };
@@ -320,8 +322,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
     }
 
     /// Opens a replica that waits for its first snapshot, because the group's leader on another store treats
-    /// this store as a member. Returns false if this kind of store does not host such groups. The promises
-    /// that an earlier replica made before it was removed still hold.
+    /// this store as a member. Returns false if this kind of store does not host such groups. If this store
+    /// had an earlier replica of the group, that replica's votes and acknowledgements remain binding.
     pub(crate) fn open_waiting(&mut self, id: GroupId) -> Result<bool, StorageError> {
         let Some(machine) = (self.machine_of)(id) else { return Ok(false) };
         self.state.check(id)?;
@@ -339,7 +341,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Ok(true)
     }
 
-    /// Removes a replica. The log records this before anything else of the replica is deleted.
+    /// Removes a replica. The removal is recorded in the log before any other data of the replica is deleted.
     pub(crate) fn write_removal(
         &mut self,
         id: GroupId,

@@ -1,4 +1,4 @@
-//! The messages between stores.
+//! The messages that metadata daemons (stores) send to each other to replicate their groups.
 
 use bytes::Bytes;
 use eggs_machine::hash::StateHash;

@@ -1,4 +1,5 @@
-//! Tracks the other stores: when each last sent a heartbeat, whether it restarted, and its clock offset.
+//! Tracks the other metadata daemons (stores): when each last sent a heartbeat, whether it restarted, and its
+//! clock offset.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,7 +18,8 @@ const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 /// Maximum number of tracked stores that share no group with this one. Such stores send messages because they
 /// are adding this store to a group.
 const UNKNOWN_PEERS_MAX: usize = 64;
-/// After this many ticks, a new measurement replaces the best one, even if its round trip was longer.
+/// After this many ticks, a new measurement of a peer's clock offset replaces the most precise one so far,
+/// even if the new round trip was longer.
 const OFFSET_TICKS: u64 = 100;
 
 /// The change in a peer's status that its heartbeat reveals.
@@ -37,8 +39,8 @@ struct PeerStoreState {
     silent: bool,
     /// Whether the peer's heartbeats arrive, but report that ours do not reach it.
     deaf: bool,
-    /// Whether the peer shares no group with this store. Such a peer has contacted us, so it needs our
-    /// heartbeats.
+    /// Whether the peer shares no group with this store. Such a peer is tracked because it has contacted us,
+    /// and so needs our heartbeats.
     stranger: bool,
     leaving: bool,
     last_sent_at: u64,
@@ -161,13 +163,14 @@ impl PeerTracker {
         self.leaving = true;
     }
 
-    /// Sets whether groups are still starting. While they are, heartbeats carry the `leaving` flag, so that
-    /// no store transfers leadership to this one.
+    /// Sets whether groups are still starting. Until they have started, heartbeats carry the `leaving` flag,
+    /// so that no store transfers leadership to this one.
     pub(crate) fn set_starting(&mut self, starting: bool) {
         self.starting = starting;
     }
 
-    /// Sets whether much of the log is unapplied. While it is, heartbeats carry the `leaving` flag.
+    /// Sets whether many log entries are still unapplied. While that is so, heartbeats carry the `leaving`
+    /// flag, so that no store transfers leadership to this one.
     pub(crate) fn set_lagging(&mut self, lagging: bool) {
         self.lagging = lagging;
     }
@@ -189,7 +192,8 @@ impl PeerTracker {
         offsets.sort_unstable();
         let low = offsets[(offsets.len() - 1) / 2];
         let high = offsets[offsets.len() / 2];
-        // When two clocks disagree, it is unknown which is wrong, so the smaller offset counts.
+        // An even number of clocks has two middle offsets. Either could be wrong, so use the one that is
+        // closer to zero.
         let median = if low.unsigned_abs() <= high.unsigned_abs() { low } else { high };
         median.saturating_neg()
     }
@@ -218,7 +222,7 @@ impl PeerTracker {
         self.peers.values_mut().for_each(|peer| peer.last_sent_at = peer.last_sent_at.saturating_sub(1));
     }
 
-    /// Sends posted messages, and heartbeats to peers that were sent nothing for a while.
+    /// Sends the queued messages, and sends heartbeats to peers that were sent nothing for a while.
     pub(crate) fn flush(&mut self, tick: u64, now: Now, send: &mut dyn FnMut(StoreId, PeerBatch)) {
         let is_unfit = self.leaving || self.starting || self.lagging;
         for (store, messages) in std::mem::take(&mut self.outbox) {
@@ -228,8 +232,8 @@ impl PeerTracker {
             };
             send(store, PeerBatch { heartbeat, messages });
         }
-        // When one peer is due, all others that got nothing in this tick get a heartbeat too, so that from
-        // then on all are due together.
+        // When a heartbeat to one peer is due, also send one to every peer that was sent nothing in this
+        // tick, so that all later heartbeats are due at the same time.
         let is_due = self.heartbeat_in(tick) == 0;
         for (&store, peer) in &mut self.peers {
             if is_due && peer.last_sent_at < tick {

@@ -1,8 +1,8 @@
 //! Reads that are waiting for leadership confirmation.
 //!
-//! A read runs on the current state. If it accessed groups whose leadership was not confirmed, those groups
-//! are confirmed afterwards and the read runs again. A result is returned only from a run that accessed
-//! confirmed groups alone (CS-3).
+//! A read runs on the current state. If it accessed groups whose leadership was not confirmed, that
+//! leadership is confirmed afterwards and the read runs again. A result is returned only if the execution
+//! that produced it accessed nothing but confirmed groups (CS-3).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,7 +31,7 @@ pub struct Ended<R> {
     pub result: Result<(), Unconfirmed>,
 }
 
-/// The reason why a read could not be confirmed.
+/// The reason why the leadership needed for a read could not be confirmed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unconfirmed {
     Busy,
@@ -39,12 +39,12 @@ pub enum Unconfirmed {
     NotLeader(GroupId),
 }
 
-/// A pending read, and the groups that have been confirmed for it.
+/// A pending read, and the groups whose leadership has been confirmed for it.
 #[derive(Debug)]
 pub struct Waiting<R> {
     read: R,
     confirmed: BTreeSet<GroupId>,
-    /// The groups that are being confirmed.
+    /// The groups whose leadership is being confirmed for this read.
     asked: Vec<GroupId>,
     tickets: BTreeSet<ReadTicket>,
 }
@@ -59,7 +59,7 @@ impl<R> Waiting<R> {
     }
 }
 
-/// All reads that are waiting for confirmation.
+/// All reads that are waiting for confirmation that this store still leads their groups.
 #[derive(Debug)]
 pub struct Reads<R> {
     waiting: BTreeMap<u64, Waiting<R>>,
@@ -82,8 +82,8 @@ impl<R> Reads<R> {
         self.waiting.len()
     }
 
-    /// Requests the confirmations that a read needs, starting with `groups`, and runs the read once it has
-    /// all of them. Returns the read if it has ended, or `None` if it has to wait.
+    /// Requests the leadership confirmations that a read needs, starting with `groups`, and runs the read
+    /// once it has all of them. Returns the read if it has completed or failed, or `None` if it has to wait.
     pub fn go_on(
         &mut self,
         waiting: Waiting<R>,
@@ -107,16 +107,16 @@ impl<R> Reads<R> {
         let seen = store.run_all(ready.iter_mut().map(|waiting| &mut waiting.read).collect());
         for (waiting, seen) in ready.into_iter().zip(seen) {
             let further = seen.difference(&waiting.confirmed).copied().collect();
-            // The state has not changed since the read ran, so a confirmation granted now also covers that
-            // run.
+            // The state has not changed since the read ran, so if leadership is confirmed now, the read need
+            // not run again.
             let confirmed = self.confirm(waiting, further, store, &mut ended);
             ended.extend(confirmed.map(|waiting| waiting.end(Ok(()))));
         }
         ended
     }
 
-    /// Returns the read if all `groups` can be confirmed immediately. Otherwise the read is queued or, on
-    /// failure, added to `ended`.
+    /// Returns the read if the leadership of all `groups` can be confirmed immediately. Otherwise the read is
+    /// queued or, on failure, added to `ended`.
     fn confirm(
         &mut self,
         mut waiting: Waiting<R>,
@@ -144,7 +144,7 @@ impl<R> Reads<R> {
         None
     }
 
-    /// Queues a read until all its tickets are confirmed. There is one ticket per group.
+    /// Queues a read until all its leadership checks (tickets) are confirmed. There is one ticket per group.
     fn wait(&mut self, mut waiting: Waiting<R>, tickets: Vec<(GroupId, ReadTicket)>) {
         let id = self.next;
         self.next += 1;
@@ -156,7 +156,7 @@ impl<R> Reads<R> {
         self.waiting.insert(id, waiting);
     }
 
-    /// Removes and returns the reads that have all their confirmations. The caller must
+    /// Removes and returns the reads that have all their leadership confirmations. The caller must
     /// [resume](Reads::go_on) them.
     pub fn confirmed(&mut self, tickets: &[ReadTicket]) -> Vec<Waiting<R>> {
         let mut ready = Vec::new();
@@ -175,12 +175,13 @@ impl<R> Reads<R> {
         ready
     }
 
-    /// Removes and returns the reads that cannot be confirmed here.
+    /// Removes and returns the reads for which this store's leadership could not be confirmed.
     pub fn lost(&mut self, tickets: &[ReadTicket]) -> Vec<Ended<R>> {
         let ids = tickets.iter().flat_map(|ticket| self.by_ticket.remove(ticket).unwrap_or_default());
         let lost: Vec<Waiting<R>> = ids.filter_map(|id| self.waiting.remove(&id)).collect();
         for waiting in &lost {
-            // The read's other tickets may still be confirmed, so detach the read from them.
+            // The failed read may still be registered under leadership checks (tickets) for other groups,
+            // which may yet be confirmed. Remove it from those.
             for ticket in &waiting.tickets {
                 if let Some(ids) = self.by_ticket.get_mut(ticket) {
                     ids.retain(|id| self.waiting.contains_key(id));

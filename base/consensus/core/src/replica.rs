@@ -24,13 +24,14 @@ use crate::wanted::MembershipChange;
 
 /// A follower that lacks at most this many entries counts as caught up, because those entries are in flight.
 const CAUGHT_UP_ENTRIES: u64 = 256;
-/// A replica that should not lead campaigns anyway if no leader has been elected for this long.
+/// If no leader has been elected for this many ticks, even a replica that should not lead starts an election.
 const LAST_RESORT_TICKS: usize = 10 * ELECTION_TICKS;
 /// Number of consecutive checks without a reply after which a learner counts as lost.
 const LEARNER_LOST_CHECKS: u32 = 30;
 /// Bytes of the log that are scanned in one batch.
 const SCANNED_BYTES: u64 = 1 << 20;
-/// Maximum number of read rounds in flight per group. Further reads wait for the next round.
+/// Maximum number of leadership confirmations for reads (ReadIndex rounds) in flight per group. Further reads
+/// wait for the next round.
 const READ_ROUNDS_MAX: usize = 16;
 /// When the disk is almost full, a new snapshot is worth taking if the log has more bytes than this, and more
 /// than `1 / REMOVING_SHARE` of the last snapshot.
@@ -45,7 +46,7 @@ pub(crate) struct GroupReplica<M, L: LogStore> {
     pub(crate) applied: AppliedRow,
     /// The last entry that raft has handed out to be applied.
     pub(crate) committed: u64,
-    /// The number of the job that applies the next entries.
+    /// The id of the background job that is applying the next log entries, if any.
     pub(crate) job: Option<u64>,
     pub(crate) snapshot: Option<SnapshotMeta>,
     pub(crate) log_bytes: u64,
@@ -53,10 +54,10 @@ pub(crate) struct GroupReplica<M, L: LogStore> {
     pub(crate) is_log_estimated: bool,
     /// The log size in bytes when the last snapshot failed. The next attempt waits until the log has grown.
     pub(crate) failed_at: Option<u64>,
-    /// The time at which a reader last made this replica begin a snapshot.
+    /// The time at which a backup reader last made this replica begin a snapshot.
     pub(crate) snapshot_wanted_at: Option<Duration>,
-    /// Whether a reader found the snapshot damaged. If so, a new one is taken even if nothing was applied
-    /// since.
+    /// Whether a backup reader found the snapshot damaged. If so, a new one is taken even if nothing was
+    /// applied since.
     pub(crate) is_snapshot_damaged: bool,
     /// Pending proposals as (index, term, proposal), in ascending order.
     pub(crate) waiting: VecDeque<(u64, u64, ProposalId)>,
@@ -66,10 +67,11 @@ pub(crate) struct GroupReplica<M, L: LogStore> {
     pub(crate) change: Option<LogChange>,
     /// Term and index that the log must reach before this replica may take part in elections (CO-8).
     pub(crate) floor: (u64, u64),
-    /// The role that was last reported.
+    /// The role (leader or follower) that was last reported to the host.
     pub(crate) role: Role,
     pub(crate) reads: PendingReadRounds,
-    /// The read lease as (term, expiry). Until it expires, reads need no confirmation round.
+    /// The leader's read lease as (term, expiry). Until it expires, reads need not confirm the leadership
+    /// with a quorum.
     lease: (u64, Duration),
     /// The term in which a leadership transfer began. The new leader does not wait for a lease to expire, so
     /// leases are invalid in this term.
@@ -87,14 +89,16 @@ pub(crate) struct GroupReplica<M, L: LogStore> {
     pub(crate) sleep_offer: Option<(u64, u64, StateHash)>,
 }
 
-/// Reads that wait to be confirmed.
+/// Reads that wait for a quorum to confirm this replica's leadership. The reads are batched into ReadIndex
+/// rounds.
 #[derive(Debug, Default)]
 pub(crate) struct PendingReadRounds {
-    /// The round that has not been passed to raft yet.
+    /// The leadership confirmation (ReadIndex round) that has not been passed to raft yet.
     asked: Option<ReadTicket>,
-    /// Rounds in flight, as (ticket, start time).
+    /// Leadership confirmations (ReadIndex rounds) in flight, as (ticket, start time).
     issued: VecDeque<(ReadTicket, Duration)>,
-    /// Confirmed rounds, each with the index that must be applied before its reads can run.
+    /// Completed leadership confirmations, each with the log index that must be applied before its reads can
+    /// run.
     confirmed: Vec<(u64, ReadTicket)>,
 }
 
@@ -182,7 +186,7 @@ impl<M: Machine, L: LogStore> GroupReplica<M, L> {
         self.is_raft_leader() && self.applied.term == self.node.raft.term && self.is_member()
     }
 
-    /// Returns whether this replica is the leader and has already reported that role.
+    /// Returns whether this replica is the leader and has already reported that role to the host.
     pub(crate) fn is_reported_leader(&self) -> bool {
         self.leads() && self.role == Role::Leader { term: self.node.raft.term }
     }
@@ -221,8 +225,9 @@ impl<M: Machine, L: LogStore> GroupReplica<M, L> {
         self.node.raft.raft_log.last_index()
     }
 
-    /// Returns whether the log has at least `bytes_min` bytes and is large compared with the last snapshot.
-    /// The usual size ratio is divided by `times`. `sending` is true while that snapshot is being sent.
+    /// Returns whether the log is due for truncation: it has at least `bytes_min` bytes and is large compared
+    /// with the last snapshot. The required ratio of log size to snapshot size is divided by `times`.
+    /// `sending` is true while that snapshot is being sent to a follower.
     pub(crate) fn outgrown(&self, bytes_min: u64, times: u64, sending: bool) -> bool {
         let snapshot_bytes = self.snapshot.as_ref().map_or(0, |meta| meta.bytes);
         let enough = bytes_min.max(snapshot_bytes.saturating_mul(SNAPSHOT_LOG_FACTOR) / times.max(1));
@@ -258,8 +263,8 @@ impl<M: Machine, L: LogStore> GroupReplica<M, L> {
 
     // ---- time ----
 
-    /// Sets the election timeout. Raft picks it at random, and two voters that pick the same value split the
-    /// vote. Instead, each voter gets its own slot in an order that varies by group and by term.
+    /// Sets the election timeout. Raft would pick it at random, and two voters that pick the same value split
+    /// the vote. Instead, each voter gets a distinct timeout, in an order that varies by group and by term.
     pub(crate) fn set_timeout(&mut self) {
         let voters = &self.applied.membership.voters;
         let count = voters.len().max(1);
@@ -307,8 +312,8 @@ impl<M: Machine, L: LogStore> GroupReplica<M, L> {
 
     /// Returns whether a pre-vote request only shows that its sender is cut off from the current leader: the
     /// sender knows of no later term or entry. If such a request woke this follower while its leader sleeps,
-    /// the follower would get no heartbeats and depose the leader. A dead leader is detected by its store
-    /// going silent instead.
+    /// the follower would get no heartbeats and depose the leader. A dead leader is detected differently: its
+    /// store stops sending the heartbeat that covers all groups.
     pub(crate) fn is_cut_off_candidate(&self, request: &eraftpb::Message) -> bool {
         let raft = &self.node.raft;
         self.leader().is_some_and(|leader| leader != self.me && leader.0 != request.from)
@@ -323,13 +328,13 @@ impl<M: Machine, L: LogStore> GroupReplica<M, L> {
         Ok(())
     }
 
-    /// Steps down, because this leader has lost contact with a quorum. The others may still receive its
-    /// messages, so it campaigns to let them know that it has stepped down.
+    /// Steps down, because this leader has lost contact with a quorum. The other members may still receive
+    /// its messages, so it starts an election to let them know that it no longer leads.
     pub(crate) fn step_down(&mut self) {
         let term = self.node.raft.term;
         self.node.raft.become_follower(term, 0);
         if self.membership().voters.contains(&self.me) {
-            // A voter that has a log can always stand for election.
+            // Ignore the result, because a voter that has a log can always stand for election.
             let _ = self.node.campaign();
         }
         self.set_timeout();
@@ -358,7 +363,7 @@ impl<M: Machine, L: LogStore> GroupReplica<M, L> {
             && self.leads()
             && self.waiting.is_empty()
             && self.reads.is_empty()
-            // Unsent messages would wake the followers again.
+            // Do not sleep while raft has unsent messages, because they would wake the followers again.
             && !self.node.has_ready()
             && self.node.raft.lead_transferee.is_none()
             && self.applied.index == last
@@ -440,7 +445,8 @@ impl<M: Machine, L: LogStore> GroupReplica<M, L> {
         }
     }
 
-    /// Handles raft's confirmation that this store was leader when a read round began.
+    /// Handles raft's confirmation that this store was leader when a batch of reads (a ReadIndex round)
+    /// began.
     pub(crate) fn read_confirmed(&mut self, index: u64, context: &[u8], lease: bool) {
         let Ok(ticket) = context.try_into().map(u64::from_be_bytes) else { return };
         let Some(at) = self.reads.issued.iter().position(|(issued, _)| issued.0 == ticket) else { return };
@@ -464,7 +470,8 @@ impl<M: Machine, L: LogStore> GroupReplica<M, L> {
 
     // ---- role ----
 
-    /// Returns the current role, which may differ from the one that was last reported.
+    /// Returns the current role (leader or follower), which may differ from the one that was last reported to
+    /// the host.
     pub(crate) fn role_now(&self) -> Role {
         if self.leads() {
             Role::Leader { term: self.node.raft.term }
@@ -585,7 +592,8 @@ impl<M: Machine, L: LogStore> GroupReplica<M, L> {
         log.take_failure().map_or_else(|| entries.map_err(raft_failed), Err)
     }
 
-    /// Records a run of executed entries as applied. Returns the commit to write to the state store.
+    /// Records a sequence of executed log entries as applied. Returns the changes to write to the state
+    /// store.
     pub(crate) fn take_run(
         &mut self,
         run: CommandRun<M::Effect>,

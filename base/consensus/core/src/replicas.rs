@@ -1,4 +1,5 @@
-//! The replicas of a store: all its groups run together, turn by turn.
+//! Runs the replicas of all raft groups of a metadata daemon (store) together, in the iterations (turns) of
+//! one event loop.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -32,26 +33,29 @@ pub const TICK: Duration = Duration::from_millis(100);
 /// long.
 pub(crate) const ELECTION_TICKS: usize = 6;
 const HEARTBEAT_TICKS: usize = 2;
-/// The time after the start of a confirmed round during which a leader may serve reads without another round.
-/// Followers elect no other leader before it ends. The lease is one tick shorter than the election timeout,
-/// because ticks are counted rather than measured, and a further tenth shorter to allow for fast clocks.
+/// Duration of the leader's read lease. For this long after the start of a successful leadership
+/// confirmation, a leader may serve reads without another confirmation. Followers elect no other leader
+/// before the lease ends. The lease is one tick shorter than the election timeout, because ticks are counted
+/// rather than measured, and a further tenth shorter to allow for fast clocks.
 pub(crate) const LEASE: Duration =
     TICK.saturating_mul(ELECTION_TICKS as u32 - 1).saturating_mul(9).checked_div(10).unwrap();
 /// A leader that was idle for this long puts its group to sleep.
 pub(crate) const SLEEP_AFTER_TICKS: u64 = 10;
-/// Bytes of committed entries that are applied in one turn, shared evenly among the groups: bounds a turn's
-/// memory and length.
+/// Maximum bytes of committed entries that are applied in one event loop iteration, shared evenly among the
+/// groups. Bounds the iteration's memory use and duration.
 pub(crate) const APPLY_BYTES_PER_TURN: u64 = 16 << 20;
-/// Bytes of entries in one message, and messages in flight to one follower of one group.
+/// Maximum bytes of log entries in one append message, and maximum number of such messages in flight to one
+/// follower of one group.
 const APPEND_BYTES_MAX: u64 = 1 << 20;
 const APPENDS_IN_FLIGHT: usize = 64;
-/// Bytes of uncommitted entries of one group; further proposals are refused as busy.
+/// Maximum bytes of uncommitted entries in one group. Further proposals are refused as busy.
 const UNCOMMITTED_BYTES_MAX: u64 = 64 << 20;
-/// Proposals of one group that are not applied yet; further ones are refused as busy.
+/// Maximum number of unapplied proposals in one group. Further proposals are refused as busy.
 const PROPOSALS_PER_GROUP_MAX: usize = 4096;
 /// Minimum size of a group's log before a snapshot truncates it.
 pub(crate) const SNAPSHOT_LOG_BYTES_MIN: u64 = 4 << 20;
-/// Lower minimum log size, used when the logs of all groups together are too long.
+/// Reduced minimum size of a group's log before a snapshot truncates it. Applies when the logs of all groups
+/// together are too long.
 const SHORT_LOG_BYTES: u64 = 64 << 10;
 /// A log is not truncated before it is this many times as large as the last snapshot, so that snapshots cost
 /// only a fraction of what the log costs.
@@ -66,7 +70,7 @@ pub struct ReplicasOptions {
     /// Whether a leader may serve reads without contacting the followers while it holds a lease. All stores
     /// of a group must agree on this.
     pub lease: bool,
-    /// Bytes of snapshots sent per second, to all stores together.
+    /// Rate limit for sending snapshots, in bytes per second, to all other stores together.
     pub snapshot_bytes_per_second: u64,
 }
 
@@ -74,16 +78,17 @@ pub struct ReplicasOptions {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ProposalId(pub u64);
 
-/// Identifies a round of confirming reads.
+/// Identifies one leadership confirmation (ReadIndex round), which a batch of reads waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReadTicket(pub u64);
 
-/// The point at which a read may access the state.
+/// Tells a linearizable read when it may access the group's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Grant {
     /// The read may access the current state immediately.
     Now,
-    /// The read must wait until the ticket is confirmed, and then uses the state at that time.
+    /// The read must wait until the leadership check with this ticket succeeds, and then uses the state at
+    /// that time.
     Later(ReadTicket),
 }
 
@@ -131,7 +136,7 @@ pub enum Role {
     Removed,
 }
 
-/// The results of a turn, or of one half of it.
+/// The results of one event loop iteration (turn), or of one half of it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Turn<E> {
     pub answers: Vec<Answer<E>>,
@@ -142,7 +147,8 @@ pub struct Turn<E> {
     pub confirmed: Vec<ReadTicket>,
     /// Reads that were still unconfirmed when leadership was lost.
     pub lost: Vec<ReadTicket>,
-    /// Roles that changed since the last turn.
+    /// The groups in which this store's role has changed since the last event loop iteration, each with the
+    /// new role.
     pub roles: Vec<(GroupId, Role)>,
 }
 
@@ -207,11 +213,11 @@ pub struct Replicas<M: Machine, L: LogStore, S: StateStore, P> {
     pub(crate) log: Arc<L>,
     pub(crate) state: S,
     pub(crate) snapshots: P,
-    /// Groups with work for the next turn (CO-5).
+    /// Groups with work for the next event loop iteration (CO-5).
     pub(crate) dirty: BTreeSet<GroupId>,
-    /// Groups that get ticks (CO-5).
+    /// Groups that are not idle, and whose raft timers therefore advance with each tick (CO-5).
     pub(crate) awake: BTreeSet<GroupId>,
-    /// Groups whose members or leader may not be the wanted ones.
+    /// Groups whose membership or leader may differ from the desired one.
     pub(crate) unsettled: BTreeSet<GroupId>,
     pub(crate) wanted: BTreeMap<GroupId, Wanted>,
     pub(crate) peers: PeerTracker,
@@ -223,7 +229,7 @@ pub struct Replicas<M: Machine, L: LogStore, S: StateStore, P> {
     pub(crate) restoring: BTreeMap<GroupId, PendingRestore>,
     /// Groups whose rows are being deleted.
     pub(crate) discarding: BTreeMap<GroupId, Restoring>,
-    /// The index of each snapshot that is not durable yet.
+    /// For each group whose snapshot is being written and is not durable yet, the log index of that snapshot.
     pub(crate) taking: BTreeMap<GroupId, u64>,
     pub(crate) jobs: Jobs<M, S::Table>,
     pub(crate) starting: Starting,
@@ -237,7 +243,7 @@ pub struct Replicas<M: Machine, L: LogStore, S: StateStore, P> {
     pub(crate) next_proposal: u64,
     pub(crate) next_ticket: u64,
     pub(crate) ticks: u64,
-    /// Whether this host's clock was good at the last tick.
+    /// Whether this host's clock was accurate enough to lead at the last tick.
     pub(crate) clock_is_good: bool,
     pub(crate) unreported: PendingTurnResults,
 }
@@ -259,7 +265,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P> fmt::Debug for Replicas<M, L, S,
 
 impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S, P> {
     /// Opens the groups in the log whose rows have been checked, using the stored state or a rebuilt one
-    /// (CO-4). The first turns start the remaining groups and apply any missing entries.
+    /// (CO-4). The first event loop iterations start the remaining groups and apply any missing entries.
     ///
     /// `machine_of` returns the state machine of a group, or `None` if this host takes no part in such
     /// groups.
@@ -329,8 +335,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         &self.rebuilt
     }
 
-    /// Bootstraps the groups that list this store as an initial voter and that are unknown to it, in a single
-    /// log write.
+    /// Bootstraps the groups that list this store as an initial voter and that do not exist on this store
+    /// yet, in a single log write.
     pub fn found(&mut self, groups: &[(GroupId, Vec<StoreId>)]) -> Result<(), GroupError> {
         let me = self.options.store;
         let mut founded = Vec::new();
@@ -358,13 +364,14 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Ok(())
     }
 
-    /// Sets the desired and the known membership of a group. The group's leader makes the changes. If the
-    /// local replica was removed from the group without noticing, this call deletes it.
+    /// Sets a group's desired membership, and the latest actual membership that the caller knows of. The
+    /// group's leader makes the changes. If the local replica was removed from the group without noticing,
+    /// this call deletes the replica.
     pub fn want(&mut self, id: GroupId, wanted: Wanted) -> Result<(), GroupError> {
         let me = self.options.store;
         let removed = self.replicas.get(&id).is_some_and(|replica| {
-            // The group removed this replica if the known membership is newer than the replica's own, or if
-            // the replica has seen its removal itself.
+            // The group removed this replica if the membership that the caller knows of excludes it and is
+            // newer than the replica's own, or if the replica has seen its removal itself.
             let known_later = wanted.known.index > replica.membership().index;
             (known_later || (!replica.is_member() && wanted.known.index == replica.membership().index))
                 && !wanted.known.contains(me)
@@ -408,7 +415,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         self.replicas.get(&id).map_or(Role::Removed, GroupReplica::role_now)
     }
 
-    /// Returns whether the next turn has work to do, or needs to poll the snapshot store.
+    /// Returns whether the next event loop iteration has work to do, or needs to poll the snapshot store.
     pub fn has_work(&self) -> bool {
         self.has_own_work()
             || !self.taking.is_empty()
@@ -435,7 +442,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             || self.has_starting_work()
     }
 
-    /// Whether entries wait to be persisted or applied, here or by a job. Snapshots do not count.
+    /// Returns whether any log entries are waiting to be persisted or applied, in the event loop or by a
+    /// background job. Work on snapshots does not count.
     pub fn has_entries(&self) -> bool {
         !self.dirty.is_empty() || !self.jobs.is_empty()
     }
@@ -474,12 +482,13 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         self.peers.own_offset()
     }
 
-    /// Returns the stores that share a group with this one and have gone silent.
+    /// Returns the stores that share a group with this one and have stopped sending heartbeats.
     pub fn unheard(&self) -> Vec<StoreId> {
         self.peers.silent().collect()
     }
 
-    /// Returns the stores, to be closed or (in the simulation) crashed.
+    /// Returns the log store, state store and snapshot store, so that the caller can close them or simulate a
+    /// crash.
     pub fn into_stores(self) -> (Arc<L>, S, P) {
         (self.log, self.state, self.snapshots)
     }
@@ -502,7 +511,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
 
     // ---- requests ----
 
-    /// Proposes a command. A later turn returns the answer.
+    /// Proposes a command. A later event loop iteration (turn) returns the command's result.
     pub fn propose(&mut self, id: GroupId, proposal: Proposal) -> Result<ProposalId, ProposeError> {
         let replica = self.replicas.get(&id).ok_or(ProposeError::UnknownGroup)?;
         // A wrong clock would skew the timestamps of the other stores. This host therefore transfers
@@ -560,7 +569,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Ok(())
     }
 
-    /// Begins a snapshot of a group at the next turn, whether or not its log has outgrown the last one.
+    /// Requests a snapshot of a group at the next event loop iteration, even if its log is still short
+    /// compared with the last snapshot.
     pub fn request_snapshot(&mut self, id: GroupId) {
         if self.replicas.get(&id).is_some_and(|replica| replica.applied.index > 0) {
             self.outgrown.insert(id);
@@ -586,7 +596,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         self.request_snapshots(|replica, _| replica.failed_at.is_some());
     }
 
-    /// Returns how much of the store's files is still needed.
+    /// Returns how much of the data in the store's files is still needed, for deciding how to free disk
+    /// space.
     pub fn needs(&self) -> Needs {
         let all = || self.replicas.values();
         Needs {

@@ -1,8 +1,8 @@
-//! Replaces or deletes the state of a group, one step per turn, so that the store's other groups keep running
-//! (CO-14).
+//! Replaces or deletes the state of a group, one step per event loop iteration, so that the store's other
+//! groups keep running (CO-14).
 //!
-//! Every step stores an applied row with index 0, and only the last step stores the snapshot's applied row. A
-//! state with index 0 cannot be continued from any log, so after a crash the work starts over.
+//! Every step records 0 as the applied log index, and only the last step records the snapshot's index. No log
+//! can be applied on top of a state with index 0, so after a crash the work starts over.
 
 use eggs_machine::hash::StateHash;
 use eggs_machine::table::after;
@@ -28,7 +28,7 @@ pub(crate) struct Restoring {
 
 /// The restore in progress for one replica, which accepts no messages until it has its new state.
 pub(crate) struct PendingRestore {
-    /// `None` until the first step.
+    /// The progress of replacing the replica's rows, or `None` before the first step.
     restoring: Option<Restoring>,
     /// The message that announced the leader's snapshot, to be passed to raft. If `None`, the replica is
     /// reopened from its own snapshot.
@@ -40,7 +40,8 @@ impl Restoring {
         Restoring { deleted: Some(Vec::new()), snapshot, at: 0, hash: StateHash::default() }
     }
 
-    /// Deletes some rows, or stores one page. Returns the applied row once the state is complete.
+    /// Deletes some old rows, or stores one page of the snapshot. Returns the state's applied log position
+    /// once the state is complete.
     pub(crate) fn step(
         &mut self,
         group: GroupId,
@@ -108,7 +109,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         }
         if restore.announcement.is_none() && (self.taking.contains_key(&id) || self.transfers.is_fetching(id))
         {
-            // The snapshot is about to be replaced.
+            // Wait, because the snapshot to restore from is about to be replaced by a newer one.
             return Ok(());
         }
         replica.applied.index = 0;

@@ -1,9 +1,9 @@
 //! Serves `ReadLog` requests for a snapshot by returning the rows of the durable snapshot, one part at a
 //! time.
 //!
-//! The store keeps no state per reader. The position in a reply says where the next part begins, and its tag
-//! shows whether it belongs to the store's current snapshot. A request therefore cannot make the store read
-//! at an offset that it did not hand out.
+//! The store keeps no state per reader. The position in a reply says where the next part begins, and includes
+//! a hash that shows whether the position belongs to the store's current snapshot. A request therefore cannot
+//! make the store read at an offset that the store did not hand out.
 
 use std::time::Duration;
 
@@ -16,10 +16,10 @@ use crate::log_reads::REPLY_BYTES;
 use crate::replicas::{GroupError, Replicas};
 use crate::storage::{GroupId, LogStore, SnapshotMeta, SnapshotStore, StateStore, StorageError};
 
-/// Minimum interval between snapshot attempts that readers trigger after a snapshot has failed.
+/// Minimum interval between snapshot attempts that backup readers trigger after a snapshot has failed.
 const RETRY_AFTER: Duration = Duration::from_secs(60);
-/// Once a part has this many bytes, it ends with the current page. Other requests wait while a part is read,
-/// which takes about a millisecond.
+/// Once a reply has this many bytes of snapshot rows, it ends with the current page. Other requests wait
+/// while the rows are read, which takes about a millisecond.
 const PART_BYTES: usize = 256 << 10;
 /// Upper bound on the encoding overhead of a row in a reply, in bytes.
 const ROW_BYTES: usize = 16;
@@ -60,7 +60,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         cursor: &pb::SnapshotCursor,
         now: Duration,
     ) -> Result<Option<pb::SnapshotPart>, StorageError> {
-        // Another thread may replace the file at any moment.
+        // Do not read the snapshot while a new one is being taken or fetched, because another thread may
+        // replace the file at any moment.
         if self.is_taking(id) || self.transfers.is_fetching(id) {
             return Ok(None);
         }
@@ -86,7 +87,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Ok(None)
     }
 
-    /// Begins a snapshot for a reader, unless one is under way or has just failed.
+    /// Begins a snapshot for a backup reader, unless a snapshot is under way or has just failed.
     pub(crate) fn want_snapshot(&mut self, id: GroupId, now: Duration) {
         let is_taking = self.is_taking(id);
         let Some(replica) = self.replicas.get_mut(&id) else { return };
@@ -104,8 +105,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         meta: &SnapshotMeta,
         position: &[u8],
     ) -> Result<pb::SnapshotPart, StorageError> {
-        // Two snapshots at the same index may be paged differently, so include the seed, which changes at
-        // each start.
+        // Two snapshots at the same index may be split into pages differently, so the snapshot's identity
+        // includes the seed, which changes at each start.
         let name = [self.options.store.0, self.options.seed, id.0.into(), meta.index, meta.term];
         let name = name.map(u64::to_le_bytes).concat();
         let known = SnapshotReadPosition::decode(position, &name);

@@ -25,7 +25,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         };
         let me = self.options.store;
         let Some(replica) = self.replicas.get_mut(&id) else { return Ok(()) };
-        // Cancel any snapshot that is being taken locally, because this one supersedes it.
+        // Cancel any snapshot that is being taken locally, because the received snapshot supersedes it.
         self.snapshots.give_up(id);
         replica.node.mut_store().set_snapshot(meta.clone());
         replica.snapshot = Some(meta.clone());
@@ -33,7 +33,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             return Ok(());
         }
         if replica.node.raft.raft_log.match_term(meta.index, meta.term) {
-            // The log has reached the snapshot by itself, so raft continues from where it is.
+            // The local log already contains the snapshot's last entry, so raft continues from the log and
+            // the state need not be restored.
             replica.step(message);
         } else {
             self.restore(id, Some(message));
@@ -114,8 +115,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Ok(true)
     }
 
-    /// Truncates the log up to a durable snapshot. The log store keeps the entries that readers still need
-    /// (CO-15).
+    /// Truncates the log up to a durable snapshot. The log store keeps the entries that backup readers still
+    /// need (CO-15).
     fn cut_log(&mut self, id: GroupId, meta: SnapshotMeta) -> Result<(), StorageError> {
         let (Some(start), Some(replica)) = (self.log_start(id), self.replicas.get_mut(&id)) else {
             return Ok(());

@@ -16,7 +16,8 @@ use crate::storage::{GroupId, LogStore, SnapshotStore, StateStore, StorageError}
 /// More groups are started while the snapshots and logs of the starting groups total less than this, so that
 /// small groups do not wait for each other.
 const SMALL_BYTES: u64 = 16 << 20;
-/// Groups that callers are waiting for may start with this many times the usual concurrency.
+/// For groups that callers are waiting for, the limit on concurrently starting groups is multiplied by this
+/// factor.
 const WANTED_FACTOR: usize = 2;
 
 enum GroupStartStage {
@@ -95,7 +96,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         if self.state.is_checked(id) {
             return self.open_group(id, false);
         }
-        // This detects damage in the log now, before any group can vote.
+        // Reading the group's size now also detects damage in its log, before any group can vote.
         let bytes = self.stored_bytes(id)?;
         self.starting.waiting.push_back(StartingGroup { id, bytes, is_wanted: false });
         self.peers.set_starting(true);

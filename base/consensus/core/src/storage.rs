@@ -1,4 +1,4 @@
-//! The traits for what a host stores: log, state and snapshots. Its shell implements them.
+//! The traits for what a host stores: log, state and snapshots. The I/O layer implements them.
 
 use bytes::Bytes;
 use eggs_machine::hash::StateHash;
@@ -85,7 +85,8 @@ pub struct LogState {
     pub floor: (u64, u64),
 }
 
-/// One turn's write to a group's log. The entries replace all existing entries from their first index on.
+/// The write to a group's log in one event loop iteration. The entries replace all existing entries from
+/// their first index on.
 #[derive(Debug, Clone)]
 pub struct LogWrite {
     pub group: GroupId,
@@ -108,8 +109,8 @@ pub enum LogChange {
     /// Creates the log with these voters. Previously the group had either no log or the log of a removed
     /// replica.
     Found(Vec<StoreId>),
-    /// Removes all entries and the founding voters: the log continues after a snapshot, or its replica waits
-    /// for one. The replica no longer counts as removed.
+    /// Removes all entries and the record of the initial voters, because the log continues after a snapshot
+    /// or its replica waits for one. The replica no longer counts as removed.
     Restart { floor: (u64, u64) },
     /// Removes everything but the hard state, and sets [`LogState::removed`].
     Remove { floor: (u64, u64) },
@@ -182,7 +183,7 @@ impl AppliedRow {
     }
 }
 
-/// The changes that a run of entries makes to a group's state.
+/// The changes that a sequence of log entries makes to a group's state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupCommit {
     pub group: GroupId,
@@ -190,17 +191,18 @@ pub struct GroupCommit {
     pub applied: AppliedRow,
 }
 
-/// The state of all groups. The state can be rebuilt, so it need not be durable. However, whatever the store
-/// holds for a group must be a consistent earlier state, together with that state's applied row.
+/// The state of all groups. The state can be rebuilt, so it need not be durable. However, whatever survives a
+/// crash for a group must be a consistent earlier state, together with the log position (applied row) of that
+/// state.
 pub trait StateStore {
     /// The rows of one group. A clone is a snapshot of the table's current rows.
     type Table: Table + Clone + Send + 'static;
 
-    /// Begins to check the rows of a group. This call is idempotent.
+    /// Begins an integrity check of a group's stored rows. This call is idempotent.
     fn check(&mut self, group: GroupId) -> Result<(), StorageError>;
 
-    /// Returns whether the check of a group has finished. No other method may be called for the group before
-    /// then.
+    /// Returns whether the integrity check of a group's rows has finished. No other method may be called for
+    /// the group before then.
     fn is_checked(&self, group: GroupId) -> bool;
 
     /// Returns whether a group has so many unwritten changes that further changes should be held back.
@@ -213,11 +215,12 @@ pub trait StateStore {
     /// `None` if there is no state of this group.
     fn applied(&self, group: GroupId) -> Result<Option<AppliedRow>, StorageError>;
 
-    /// Returns whether the check has verified the rows of a group against its applied row. If not, the host
-    /// verifies them.
+    /// Returns whether the integrity check has verified a group's rows against the state hash that is stored
+    /// with them. If not, the host verifies them.
     fn is_verified(&self, group: GroupId) -> bool;
 
-    /// Makes all changes. After a crash, either all changes of a group are there or none (CO-2).
+    /// Applies the changes of all `commits`. After a crash, either all changes of a group are present or none
+    /// (CO-2).
     fn commit(&mut self, commits: Vec<GroupCommit>) -> Result<(), StorageError>;
 
     /// Returns how many rows one commit should delete when all rows of a group are being deleted (CO-14).
@@ -237,7 +240,7 @@ pub struct SnapshotMeta {
     pub membership: Membership,
 }
 
-/// A piece of a snapshot as it is stored.
+/// A chunk of a snapshot's bytes, in the format in which the snapshot is stored.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Piece {
     pub bytes: Bytes,
@@ -265,7 +268,8 @@ pub trait SnapshotStore {
     /// reported as failed.
     fn give_up(&mut self, group: GroupId);
 
-    /// The snapshots that have ended since the last call: durable and in place, or failed.
+    /// Returns the snapshots that have finished since the last call: each is either durable and installed, or
+    /// has failed.
     fn taken(&mut self) -> Vec<(GroupId, Result<SnapshotMeta, StorageError>)>;
 
     /// Returns at most `max` stored bytes of the newest snapshot, starting at `offset`. Returns `None` if the
@@ -282,8 +286,8 @@ pub trait SnapshotStore {
     /// transfer can continue.
     fn received(&self, group: GroupId, at: (u64, u64)) -> Result<u64, StorageError>;
 
-    /// Stores a piece of another store's snapshot of (index, term); offset 0 begins again. It need not be
-    /// durable.
+    /// Stores a chunk of another store's snapshot at (index, term). Offset 0 restarts the transfer. The chunk
+    /// need not be durable.
     fn receive(
         &mut self,
         group: GroupId,

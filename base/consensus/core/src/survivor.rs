@@ -31,7 +31,8 @@ pub struct Survivor {
     pub index: u64,
     hard: HardState,
     floor: (u64, u64),
-    /// The log must be restarted, because its entries did not lead to the snapshot.
+    /// Whether the log must be emptied and continue from the snapshot, because its entries diverge from the
+    /// snapshot's history.
     restarts: bool,
 }
 
@@ -88,7 +89,8 @@ impl Survivor {
     pub fn fate(&self, me: StoreId, lost: &BTreeSet<StoreId>) -> Fate {
         let voters = &self.membership.voters;
         let left: Vec<StoreId> = voters.iter().copied().filter(|voter| !lost.contains(voter)).collect();
-        // CO-8: a replica below its floor may have promised or acknowledged entries that it no longer has.
+        // CO-8: until a replica's log has caught up with the log that it had earlier (its floor), the replica
+        // may have promised or acknowledged entries that it no longer has.
         let may_vote = (self.term, self.index) >= self.floor;
         if left.len() >= self.membership.quorum() {
             Fate::Lives

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::replicas::TICK;
 
-/// The ticks of a [`Replicas`](crate::Replicas), for the code that drives it.
+/// Tells the code that drives a [`Replicas`](crate::Replicas) when the next timer tick is due.
 #[derive(Debug, Clone, Copy)]
 pub struct Ticks {
     /// The time at which the next tick is due.
@@ -35,7 +35,8 @@ impl Ticks {
                 self.next += whole(ticks - 1);
                 self.left = ticks;
             }
-            // The host was woken: the tick that is under way continues from where it is.
+            // The host was woken from an idle period. Return to single ticks, without restarting the tick
+            // interval that is in progress.
             (2.., ..2) => {
                 self.next = self.next.saturating_sub(whole(self.left - 1));
                 self.left = 1;

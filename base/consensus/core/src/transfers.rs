@@ -12,11 +12,11 @@ use crate::peers::PeerTracker;
 use crate::replicas::GroupError;
 use crate::storage::{Piece, SnapshotMeta, SnapshotStore, StorageError};
 
-/// Bytes of one piece. It is small because heartbeats wait behind it.
+/// Size of the chunks in which a snapshot is sent. Chunks are small because heartbeats queue behind them.
 const PIECE_BYTES: usize = 256 << 10;
 /// Maximum number of snapshots that are fetched concurrently. Further ones wait.
 const FETCHES_MAX: usize = 8;
-/// A piece that has not arrived after this many ticks is requested again.
+/// A snapshot chunk that has not arrived after this many ticks is requested again.
 const PIECE_RETRY_TICKS: u64 = 20;
 /// A transfer is abandoned after this many ticks without progress.
 const TRANSFER_TIMEOUT_TICKS: u64 = 100;
@@ -25,7 +25,7 @@ const TRANSFER_TIMEOUT_TICKS: u64 = 100;
 struct SnapshotDownload {
     from: StoreId,
     at: (u64, u64),
-    /// The announcement, which is passed to raft once the snapshot has arrived.
+    /// The raft message that announced the snapshot. Raft receives it only once the snapshot has arrived.
     message: eraftpb::Message,
     offset: u64,
     total: u64,
@@ -42,12 +42,13 @@ struct SnapshotUpload {
     heard_at: u64,
 }
 
-/// All transfers of a store.
+/// All snapshot transfers to and from one store.
 pub(crate) struct SnapshotTransfers {
     fetches: BTreeMap<GroupId, SnapshotDownload>,
     installing: Option<GroupId>,
     sendings: BTreeMap<(GroupId, StoreId), SnapshotUpload>,
-    /// Pieces that were requested but must wait for the rate limit: (to, group, at, offset).
+    /// Snapshot chunks that were requested but must wait for the rate limit, as (recipient, group, snapshot
+    /// index and term, offset).
     asked: VecDeque<(StoreId, GroupId, (u64, u64), u64)>,
     bytes_per_tick: u64,
     budget: u64,
@@ -145,7 +146,7 @@ impl SnapshotTransfers {
         Ok(())
     }
 
-    /// Stores a received piece, and requests the next one.
+    /// Stores a received chunk of a snapshot, and requests the next one.
     pub(crate) fn piece(
         &mut self,
         group: GroupId,
@@ -251,7 +252,7 @@ impl SnapshotTransfers {
         take_timed_out
     }
 
-    /// Queues a follower's request for a piece. The piece is sent when the rate limit allows.
+    /// Queues a follower's request for a chunk of a snapshot. The chunk is sent when the rate limit allows.
     pub(crate) fn wanted(&mut self, to: StoreId, group: GroupId, at: (u64, u64), offset: u64, tick: u64) {
         if let Some(sending) = self.sendings.get_mut(&(group, to)) {
             sending.heard_at = tick;
@@ -264,7 +265,8 @@ impl SnapshotTransfers {
         self.budget = self.bytes_per_tick;
     }
 
-    /// Sends as many pieces as the rate limit allows. Returns the transfers whose snapshot no longer exists.
+    /// Sends as many snapshot chunks as the rate limit allows. Returns the transfers whose snapshot no longer
+    /// exists.
     pub(crate) fn serve(
         &mut self,
         snapshots: &impl SnapshotStore,

@@ -1,5 +1,5 @@
-//! One turn of a host: send, answer what was committed before, persist with one fsync, then apply and answer
-//! the rest.
+//! One iteration (turn) of a host's event loop: sends raft messages, answers the commands that were committed
+//! earlier, persists new log entries with one fsync, and then applies and answers the remaining commands.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -25,8 +25,8 @@ const ENTRY_OVERHEAD_BYTES: u64 = 48;
 
 type Appended = Vec<(GroupId, Vec<Entry>)>;
 
-/// A turn whose first half has run. Holds the pending log writes, and the messages and entries that wait for
-/// them.
+/// An event loop iteration (turn) whose first half has run. Holds the pending log writes, and the messages
+/// and entries that wait for those writes.
 #[must_use = "a turn that was begun has to be ended"]
 pub struct BegunTurn {
     dirty: BTreeSet<GroupId>,
@@ -58,8 +58,8 @@ impl fmt::Debug for BegunTurn {
 }
 
 impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S, P> {
-    /// Runs a whole turn, [`Replicas::begin_turn`] followed by [`Replicas::end_turn`], for callers that send
-    /// no answers in between.
+    /// Runs a whole event loop iteration, [`Replicas::begin_turn`] followed by [`Replicas::end_turn`], for
+    /// callers that send no answers in between.
     pub fn turn(
         &mut self,
         now: Now,
@@ -75,9 +75,10 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Ok(turn)
     }
 
-    /// Runs the first half of a turn. Sends the messages that need not wait for the local log write. Then
-    /// applies the entries that are already committed in the groups this store leads, so that their callers
-    /// do not wait for the write of newer entries. Until [`Replicas::end_turn`], the host accepts only reads.
+    /// Runs the first half of an event loop iteration (turn). Sends the messages that need not wait for the
+    /// local log write. Then applies the entries that are already committed in the groups this store leads,
+    /// so that their callers do not wait for the write of newer entries. Until [`Replicas::end_turn`], the
+    /// host accepts only reads.
     pub fn begin_turn(
         &mut self,
         now: Now,
@@ -100,8 +101,9 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Ok((Turn { answers, confirmed, ..Turn::default() }, begun))
     }
 
-    /// Persists the changes of all groups with one fsync (a second one if members change), sends what had to
-    /// wait for that, applies the other committed entries, and continues with snapshots.
+    /// Runs the second half of an event loop iteration (turn). Persists the changes of all groups with one
+    /// fsync (a second one if members change), sends the messages that had to wait for the fsync, applies the
+    /// remaining committed entries, and continues the work on snapshots.
     pub fn end_turn(
         &mut self,
         begun: BegunTurn,
@@ -115,7 +117,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         self.peers.flush(self.ticks, now, send);
         let answers = self.apply_rest(&dirty, committed)?;
         self.after_turn(dirty)?;
-        // An install may begin a restore. Starting groups then store no page in this turn (CO-14).
+        // Install received snapshots first, because that may begin to restore a group's state. Starting
+        // groups then restore no snapshot page in this iteration (CO-14).
         self.step_install()?;
         self.step_starting()?;
         if let Some(&group) = self.restoring.keys().next() {
@@ -140,7 +143,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         let mut members_change = false;
         let share = APPLY_BYTES_PER_TURN / dirty.len().max(1) as u64;
         for &id in &dirty {
-            // A starting group reads these entries from disk, so limit its share.
+            // A starting group reads its committed entries from disk, so limit the bytes that it applies in
+            // one iteration.
             let share = if self.is_starting(id) { share.min(BACKLOG_BYTES) } else { share };
             let Some(replica) = self.replicas.get_mut(&id).filter(|replica| replica.node.has_ready()) else {
                 continue;
@@ -165,17 +169,19 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
                 replica.change = Some(LogChange::Restart { floor: replica.floor });
             }
             let change = replica.change.take();
-            // After a restart, raft finds out again what is committed: a new commit index alone is not worth
-            // a write.
+            // Skip the log write if only the commit index has changed, because raft finds out again after a
+            // restart which entries are committed.
             if ready.must_sync() || !entries.is_empty() || change.is_some() {
-                // A write that restarts the log must repeat the hard state.
+                // A write that resets the log must include the hard state (term, vote and commit index)
+                // again.
                 let hard = hard.or_else(|| change.as_ref().map(|_| replica.node.store().hard().clone()));
                 writes.push(LogWrite { group: id, hard, entries, change });
             }
             let decided = ready.take_committed_entries();
             if decided.iter().any(changes_members) {
                 members_change = true;
-                // The removed store forgets this entry, so record durably here that it was committed.
+                // A store that this membership change removes will discard its log, so record durably on this
+                // store that the change was committed.
                 let hard = replica.node.raft.hard_state();
                 replica.node.mut_store().set_hard(hard.clone());
                 match writes.last_mut().filter(|write: &&mut LogWrite| write.group == id) {
@@ -194,7 +200,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Ok(BegunTurn { dirty, writes, written: None, readies, committed, members_change })
     }
 
-    /// Does the work that had to wait until the write was durable (CO-1).
+    /// Does the work that had to wait until the log write was durable (CO-1).
     fn continue_after_write(
         &mut self,
         written: Appended,
@@ -208,7 +214,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
                 restored.map_err(|error| GroupError { group: *id, error })?;
             }
         }
-        // This must come after `restored`, which clears the log that these entries follow.
+        // Record the appended entries only after calling `restored`, because that call clears the log and
+        // would discard them.
         self.appended(written);
         let mut decided_now = Vec::new();
         for (id, ready, late) in readies {
@@ -248,7 +255,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
     fn after_turn(&mut self, dirty: BTreeSet<GroupId>) -> Result<(), GroupError> {
         let mut diverged = Vec::new();
         for id in dirty {
-            // Otherwise raft would hand out the whole log of a starting group long before it can be applied.
+            // Do not poll raft for a starting group that still has entries to apply. Otherwise raft would
+            // return the group's whole log long before it can be applied.
             let awaits_job = self.jobs.is_behind(id) && self.is_starting(id);
             let Some(replica) = self.replicas.get_mut(&id) else { continue };
             reading_failed(id, replica)?;
@@ -303,7 +311,7 @@ fn reading_failed<M: Machine, L: LogStore>(
     replica.node.store().take_failure().map_or(Ok(()), |error| Err(GroupError { group: id, error }))
 }
 
-/// Puts a raft message into the outbox.
+/// Queues a raft message for sending to another store.
 fn post(
     peers: &mut PeerTracker,
     transfers: &mut SnapshotTransfers,

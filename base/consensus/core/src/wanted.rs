@@ -61,9 +61,9 @@ pub(crate) struct MemberHealth {
     pub alive: bool,
     /// Whether the member's clock is accurate enough for it to lead.
     pub on_time: bool,
-    /// Whether the member is a learner that has not replied for a long time although its store is alive. The
-    /// store no longer has the replica that the leader expects, because it acted on a stale notice of
-    /// removal. Removing the learner and adding it again gives the store a new replica.
+    /// Whether the member is a learner that has not replied for a long time although its store is alive. This
+    /// happens if the store deleted its replica because of outdated information that the replica had been
+    /// removed from the group. Removing the learner and adding it again gives the store a new replica.
     pub lost: bool,
 }
 
@@ -106,7 +106,7 @@ pub(crate) fn next_step(
     };
     let preferred = wanted.preferred.filter(|store| wanted.voters.contains(store)).filter(lead);
     if !wanted.voters.contains(&me) {
-        // A leader does not remove itself.
+        // A leader does not remove itself from the group, so transfer the leadership first.
         let other = preferred.or_else(|| wanted.voters.iter().copied().find(lead));
         return other.map_or(LeaderAction::Wait, LeaderAction::Transfer);
     }

@@ -1,4 +1,4 @@
-//! Sessions for exactly-once commands and a monotonic clock, which every group needs in addition to its
+//! Sessions for exactly-once commands and a monotonic clock, which every group needs in addition to its state
 //! machine. Both are stored as rows of the group's own table, so snapshots include them.
 
 use bytes::Bytes;
@@ -25,7 +25,8 @@ pub enum Applied<E> {
     Ran(Outcome<E>),
     /// The command repeats the session's last command and did not run again. Holds the original reply.
     Repeated(Bytes),
-    /// The session has moved on to a later sequence; the command did not run.
+    /// The command did not run, because its session has already executed a command with a higher sequence
+    /// number.
     Stale,
     /// The bytes are not a log entry; nothing ran.
     Malformed,

@@ -1,13 +1,13 @@
 //! The table of one group within a sled tree: every key begins with the group's two-byte prefix.
 //!
-//! sled holds state that can be rebuilt, never the only copy, because its `flush` does not fsync. The
-//! consensus shell decides when to trust it.
+//! sled holds state that can be rebuilt, never the only copy, because its `flush` does not fsync. The I/O
+//! layer of consensus decides when to trust that state.
 
 use bytes::Bytes;
 
 use crate::table::{Batch, Row, Table, TableError};
 
-/// A key of the whole tree and its new value; `None` deletes the key.
+/// A key in the shared sled tree, including the group's prefix, and its new value. `None` deletes the key.
 pub type Change = (Vec<u8>, Option<Bytes>);
 
 /// Converts changes to a sled batch.
@@ -39,7 +39,8 @@ impl SledTable {
         self.tree = tree;
     }
 
-    /// Converts changes of this group to changes of the whole tree.
+    /// Converts this group's changes to changes of the shared sled tree, by adding the group's prefix to each
+    /// key.
     pub fn stage(&self, batch: Batch) -> impl Iterator<Item = Change> + '_ {
         batch.changes.into_iter().map(|(key, value)| (self.key(&key), value))
     }

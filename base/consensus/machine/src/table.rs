@@ -1,4 +1,4 @@
-//! The ordered table that holds a core's state.
+//! The ordered table that holds a state machine's state.
 
 use bytes::Bytes;
 
@@ -30,8 +30,8 @@ pub trait Table {
 /// An adapter that turns a reference to any table into a `&dyn Table`, written as `&ByRef(table)`. Rust
 /// cannot coerce a reference to a possibly unsized type directly.
 ///
-/// Cores work on `dyn Table`, so that they are compiled only once. Core functions that were released with a
-/// type parameter keep that parameter and use this adapter.
+/// State machines work on `dyn Table`, so that they are compiled only once. Their functions that were
+/// released with a type parameter keep that parameter and use this adapter.
 #[derive(Debug)]
 pub struct ByRef<'a, T: ?Sized>(pub &'a T);
 
@@ -45,7 +45,8 @@ impl<T: Table + ?Sized> Table for ByRef<'_, T> {
     }
 }
 
-/// First byte of the keys of the session and clock rows. A machine's own keys begin with an ASCII letter.
+/// First byte of the keys of the session and clock rows. A state machine's own keys begin with an ASCII
+/// letter.
 pub const RESERVED: u8 = 0x00;
 
 /// Calls `each` for the rows with `from <= key < to` in order until it returns false.

@@ -9,11 +9,11 @@ use bytes::Bytes;
 use crate::hash::StateHash;
 use crate::table::{Batch, ByRef, Row, Table, TableError, page_under};
 
-/// A transaction on a table. It reads its own writes, and nothing reaches the table until [`Tx::finish`]
-/// turns it into a batch.
+/// A transaction on a table. The transaction reads its own writes, and nothing reaches the table until
+/// [`Tx::finish`] turns it into a batch.
 ///
-/// One transaction can hold several commands of a group: the host applies runs of committed entries as one
-/// batch.
+/// One transaction can hold several commands of a group, because the host applies consecutive committed
+/// entries as one batch.
 #[derive(Debug)]
 pub struct Tx<'a, T: Table + ?Sized = dyn Table + 'a> {
     table: &'a T,

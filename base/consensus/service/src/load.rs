@@ -8,8 +8,9 @@ use eggs_proto::limits::SHARDS;
 use eggs_proto::{InodeId, ShardId};
 use parking_lot::Mutex;
 
-/// Upper limit on a candidate's vote lead, so that another directory can replace the candidate after this
-/// many requests. A candidate is reported once its lead reaches half of this limit.
+/// Upper limit on the candidate's lead in the majority vote that finds a shard's busiest directory, so that
+/// another directory can replace the candidate after this many requests. A candidate is reported once its
+/// lead reaches half of this limit.
 const LEAD_MAX: u32 = 1024;
 
 /// Per-shard request counts since the daemon started.

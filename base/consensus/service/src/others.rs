@@ -22,7 +22,7 @@ const ASK_INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) const NO_OTHER: &str =
     "there is no other replica of its data; restore the cluster with `eggsctl restore`";
 
-/// The decision about a store that has lost its data.
+/// Whether a metadata store that has lost its data may be replaced by an empty one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum ReplacementDecision {
     /// The other replicas have the store's data, so the store can be replaced.
@@ -75,11 +75,12 @@ pub(crate) async fn wait_for_other_replicas(
     }
 }
 
-/// Decides from `map` whether `store` can be replaced. `first` is the map from the time when `store` began
-/// the check.
+/// Decides from the cluster map `map` whether the damaged `store` can be replaced by an empty one. `first` is
+/// the map from the time when `store` began to check the other replicas.
 fn judge(store: StoreId, first: &pb::ClusterMapReply, map: &pb::ClusterMapReply) -> ReplacementDecision {
-    // A report time that differs from the time in `first` is newer. This also holds if the registry's leader
-    // has changed since, because the new leader received all its store reports after `first`.
+    // Treat a report as recent if its time differs from the time in the `first` cluster map. This is also
+    // correct if the registry's leader has changed since, because the new leader received all its store
+    // reports after `first`.
     let heard_stores: BTreeMap<u64, u64> =
         first.stores.iter().map(|info| (info.id, info.last_seen)).collect();
     let heard_groups: BTreeMap<u32, u64> =
@@ -91,8 +92,8 @@ fn judge(store: StoreId, first: &pb::ClusterMapReply, map: &pb::ClusterMapReply)
     let mut waiting = Vec::new();
     let mut missing = BTreeSet::new();
     for place in &map.groups {
-        // Membership changes over time, and the leader reports the current voters. Until it has reported, use
-        // the wanted voters or the founding voters.
+        // Membership changes over time, and the group's leader reports the current voters. Until it has
+        // reported, use the desired voters or the initial voters.
         let said = [&place.voters, &place.wanted, &place.founding];
         if !said.iter().any(|stores| stores.contains(&store.0)) {
             continue;

@@ -14,14 +14,14 @@ use parking_lot::Mutex;
 
 use crate::ShardClient;
 
-/// How long the quotas above a directory are cached. The registry may reply with data that is already half
-/// this old.
+/// How long the quotas of a directory and its ancestors are cached. The registry may reply with data that is
+/// already half this old.
 const QUOTA_CACHE_TTL: Duration = Duration::from_secs(2);
 /// How long a write waits for a directory's cached quotas to be refreshed. After that, the old entry is
 /// reused for another `QUOTA_CACHE_TTL`.
 const REFRESH_MAX: Duration = Duration::from_millis(250);
-/// Maximum number of entries in each of the maps `places` and `waiting`. When `places` is full, its least
-/// recently used half is evicted.
+/// Maximum number of entries in the cache of directory quotas (`places`), and in the map of writes that await
+/// a retry (`waiting`). When `places` is full, its least recently used half is evicted.
 const REMEMBERED_MAX: usize = 65_536;
 /// Upper bound on how long a client keeps retrying a write.
 const WAITING_MAX: Duration = Duration::from_secs(120);
@@ -33,17 +33,19 @@ struct CachedDirectoryQuotas {
     since: Time,
 }
 
-/// The session and sequence of a write.
+/// The session id and sequence number that identify a write.
 pub type WriteIds = (u64, u64);
 
-/// A client of the quota keeper, with a cache of the quotas above each directory. Cheap to clone.
+/// A client for the quota accounting on the registry's leader, with a cache of the quotas of each directory
+/// and its ancestors. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Quotas {
     clock: Handle,
     shards: Arc<OnceLock<ShardClient>>,
     places: Arc<Mutex<BTreeMap<InodeId, CachedDirectoryQuotas>>>,
-    /// The time of first arrival of each write that received a busy reply. With this, a usage count that
-    /// takes longer than one attempt can still reject the write.
+    /// The time of first arrival of each write that received a busy reply. Retries keep this time, so that
+    /// counting a quota's usage can still lead to rejecting the write if the count takes longer than one
+    /// attempt.
     waiting: Arc<Mutex<BTreeMap<WriteIds, Time>>>,
 }
 
@@ -61,8 +63,8 @@ impl Quotas {
         self.clock.now()
     }
 
-    /// Returns the cached quotas at and above a directory, if the entry is still fresh and was read after
-    /// `since`.
+    /// Returns the cached quotas of a directory and its ancestors, if the cache entry is still fresh and was
+    /// read after `since`.
     pub fn above(&self, directory: InodeId, since: Time, now: Time) -> Option<Vec<pb::Quota>> {
         let places = self.places.lock();
         let place = places.get(&directory)?;
@@ -70,7 +72,7 @@ impl Quotas {
     }
 
     /// Loads the quotas of `directories` into the cache, so that [`Quotas::above`] can return them. If a
-    /// refresh does not finish in time, the existing entries are renewed instead.
+    /// refresh does not finish in time, the lifetime of the existing cache entries is extended instead.
     ///
     /// # Errors
     /// Returns a human-readable reason if a directory is not cached and its quotas cannot be read.
@@ -115,7 +117,8 @@ impl Quotas {
             .await
         };
         let above = select_ok([by_registry.boxed(), by_shards.boxed()]).await?.0;
-        // Advance `since` again. Otherwise a slow reply would already have expired when it arrives.
+        // Advance `since`, from which the cache entry's age is measured, now that the reply has arrived.
+        // Otherwise the entry for a slow reply would already have expired.
         let since = since.max(Time(self.clock.now().0.saturating_sub(half)));
         let mut places = self.places.lock();
         if places.len() >= REMEMBERED_MAX {
@@ -128,8 +131,8 @@ impl Quotas {
         Ok(())
     }
 
-    /// Reads the quotas above `directory` from the shards, in the same way as the registry does, so that a
-    /// directory without quotas does not depend on the registry.
+    /// Reads the quotas of `directory` and its ancestors from the shards, in the same way as the registry
+    /// does, so that writes to a directory without quotas do not depend on the registry.
     async fn read_from_shards(&self, directory: InodeId) -> Result<pb::QuotasAbove, String> {
         let shards = self.shards.get().ok_or("the cluster map is not known yet")?;
         let mut lineage = Lineage::of(directory);

@@ -27,13 +27,14 @@ use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 use tonic::{Code, Extensions, Request, Response, Status};
 
 const AUTHORIZATION: &str = "authorization";
-/// A deliberately invalid pass. If a forwarded request carried no pass at all, a leader on this machine would
-/// attribute it to the local user (WI-13).
+/// A deliberately invalid access token (pass). If a forwarded request carried no token at all, a leader on
+/// this machine would attribute the request to the local user (WI-13).
 const NO_PASS: &str = "Bearer none";
 /// Maximum total size of the forwarded requests that are waiting for leaders. Further requests are answered
 /// as if this replica could not forward them.
 const WAITING_BYTES_MAX: usize = 64 << 20;
-/// Minimum size charged for each request, which also bounds the number of waiting requests.
+/// Minimum size that each forwarded request counts towards the byte limit, which also bounds the number of
+/// waiting requests.
 const REQUEST_BYTES_MIN: usize = 16 << 10;
 /// Timeout for the leader's reply. It exceeds the time that any leader takes: the coordinator replies "in
 /// progress" after 10 s.
@@ -103,7 +104,8 @@ impl Relay {
     /// asked for forwarding. `metadata` and `extensions` belong to the gRPC call that carried the request.
     ///
     /// # Errors
-    /// Fails if the leader's port rejects the caller's pass. The caller then obtains a new pass.
+    /// Fails if the leader's port rejects the caller's access token (pass). The caller then obtains a new
+    /// token.
     pub async fn answer<R: Call, F: Future<Output = R::Reply>>(
         &self,
         mut request: R,
@@ -112,7 +114,8 @@ impl Relay {
         here: impl Fn(R) -> F,
     ) -> Result<R::Reply, Status> {
         let Some(group) = relay::take_wish(&mut request) else { return Ok(here(request).await) };
-        // Few requests take this path, so it is boxed to keep it out of the future of all other requests.
+        // Few requests may need forwarding, so box this future to keep the future of all other requests
+        // small.
         Box::pin(async move {
             let reply = here(request.clone()).await;
             let leader = self.consensus.followed(group).filter(|_| R::needs_leader(&reply));
@@ -141,8 +144,8 @@ impl Relay {
         .await
     }
 
-    /// Issues a pass for a local user, whom only this host's kernel can identify. The pass has user number 0,
-    /// which no cluster user has.
+    /// Issues an access token (pass) for a local user, whom only this host's kernel can identify. The token
+    /// has user number 0, which no cluster user has.
     fn pass_of(&self, caller: &Caller) -> Option<AsciiMetadataValue> {
         let Caller::Known { name, role, .. } = caller else { return None };
         if *role == Role::Stranger {

@@ -31,7 +31,8 @@ const HEDGE_AFTER: Duration = Duration::from_secs(2);
 /// but even 256 shards with nine replicas each need fewer connections than this.
 const CLIENTS_MAX: usize = 4096;
 
-/// Sends steps to the leaders of the shards. Cheap to clone.
+/// Sends requests, such as the steps of the coordinator's transactions, to the leaders of the shards. Cheap
+/// to clone.
 #[derive(Debug, Clone)]
 pub struct ShardClient {
     map: MapWatch,
@@ -74,13 +75,14 @@ impl ShardClient {
         let attempt = |address: Arc<str>, pass_on| self.attempt(shard, address, pass_on, op.clone());
         let answer = self.patience.ask(&self.asker, Target::Leader(shard.into()), limits, attempt).await;
         answer.map_err(|unanswered| {
-            // The shard has no leader yet, or the map is old.
+            // Refresh the cluster map, because it may be out of date. The other possible cause is that the
+            // shard has no leader yet.
             self.map.refresh();
             unanswered.why().unwrap_or_else(|| "no host serves it".to_owned())
         })
     }
 
-    /// Sends a step to one replica.
+    /// Sends a request to one replica of the shard.
     async fn attempt(
         &self,
         shard: ShardId,
@@ -141,8 +143,8 @@ impl ShardClient {
     }
 }
 
-/// The connection to one shard host. Steps share a stream, because a separate gRPC call costs more CPU than
-/// the step itself.
+/// The connection to one shard host. Transaction steps share one stream, because a separate gRPC call costs
+/// more CPU than the step itself.
 #[derive(Debug, Clone)]
 struct ShardHost {
     channel: Channel,
@@ -155,11 +157,11 @@ impl ShardHost {
         ShardHost { channel, calls }
     }
 
-    /// Sends a step. The caller is responsible for the timeout.
+    /// Sends one step of a transaction to the shard host. The caller is responsible for the timeout.
     ///
-    /// A step never waits for the stream to open or to have capacity, so an abandoned step is never sent
-    /// later (XD-10). The step uses an ordinary call instead. So do all steps sent to hosts that run 0.1.0 or
-    /// 0.2.0, which have no such stream.
+    /// A step never waits for the shared stream to open or to have capacity, so an abandoned step is never
+    /// sent later (XD-10). If the stream is not ready, the step uses an ordinary gRPC call instead. So do all
+    /// steps sent to hosts that run 0.1.0 or 0.2.0, which have no such stream.
     async fn call(&self, request: pb::ShardRequest) -> Result<pb::ShardReply, Status> {
         if let Some(reply) = self.calls.call(&request).await? {
             metrics::counter!("eggs_crossdir_joint_steps_total").increment(1);

@@ -49,7 +49,7 @@ impl From<ConsensusError> for Unanswered {
     }
 }
 
-/// The settings that differ between the shells of the services.
+/// The settings of the shared request handling (`Shell`) that differ between services.
 #[derive(Debug, Clone, Copy)]
 pub struct ShellOptions {
     /// How long a request waits for the replicas to agree before it fails. If this store leads the group and
@@ -89,7 +89,7 @@ impl Shell {
         })
     }
 
-    /// Returns the answer of consensus, or an error if it does not come in time.
+    /// Waits for the result of a consensus request. Returns an error if the result does not arrive in time.
     pub async fn agreed<R>(
         &self,
         group: GroupId,
@@ -110,8 +110,9 @@ impl Shell {
         }
     }
 
-    /// Waits until there is no point in waiting for an overdue request any longer, then returns its error.
-    /// Failing earlier would waste the work in progress, and the caller would send the request again.
+    /// Keeps waiting for an overdue request while the group is merely slow, and returns the error to report
+    /// once further waiting is pointless. Failing earlier would waste the work in progress, and the caller
+    /// would send the request again.
     fn wait_while_slow(&self, group: GroupId) -> BoxFuture<'_, pb::Error> {
         Box::pin(async move {
             let ShellOptions { agree_max, refusal } = self.options;
@@ -178,8 +179,8 @@ impl<'a> Measured<'a> {
         Measured { meter: None, metric, op: op.unwrap_or("none"), started: Instant::now() }
     }
 
-    /// Also records the request in the cluster's history if `is_counted` is true. Only requests that users
-    /// wait for should be counted, not the cluster's internal work.
+    /// Includes the request in the cluster's performance history if `is_counted` is true. Only requests that
+    /// users wait for should be counted, not the cluster's internal work.
     #[must_use]
     pub fn in_history(self, shell: &'a Shell, is_counted: bool) -> Self {
         Measured { meter: is_counted.then_some(&shell.meter), ..self }

@@ -28,7 +28,7 @@ pub enum StartError {
     Failed { name: &'static str, why: String },
 }
 
-/// Options for the consensus of a store.
+/// Options for running the raft replicas in a metadata daemon's data directory.
 #[derive(Debug, Clone)]
 pub struct StoreOptions {
     /// One word for the kind of data directory. Also used in logs and metrics.
@@ -41,8 +41,8 @@ pub struct StoreOptions {
 /// runtime.
 ///
 /// If acknowledged log entries are lost or damaged, the store must not continue, because it would be a voter
-/// that breaks its promises. If `may_start_empty` allows it, the files are moved aside and the directory
-/// continues as a new, empty store (RE-1).
+/// that has forgotten its votes and acknowledgements. If `may_start_empty` allows it, the files are moved
+/// aside and the directory continues as a new, empty store (RE-1).
 ///
 /// # Errors
 /// Returns [`StartError::Damaged`] with the advice from `may_start_empty` if the store may not start empty.

@@ -1,4 +1,5 @@
-//! A store's lifecycle in its cluster: joining, registering, following the cluster map and stopping.
+//! The lifecycle of a metadata daemon (store) in its cluster: joining, registering, following the cluster map
+//! and stopping.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -32,8 +33,8 @@ const HAND_OVER_PAUSE: Duration = Duration::from_millis(20);
 
 /// Interval at which an unchanged cluster map is passed to consensus again.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(30);
-/// Interval between saves of the clock. After a kill, the saved time is at most this old, which is too little
-/// to count as a clock jump.
+/// Interval at which the current time is saved to disk. After the process is killed, the saved time is at
+/// most this old, which is too little to count as a clock jump.
 const SAVE_CLOCK_INTERVAL: Duration = Duration::from_secs(30);
 /// Maximum number of consecutive early heartbeats while a membership change makes no progress.
 const EAGER_BEATS: u32 = 20;
@@ -47,15 +48,15 @@ pub struct Reported {
     ///
     /// [`SLOW_TRANSACTIONS_MAX`]: eggs_proto::limits::SLOW_TRANSACTIONS_MAX
     pub slow: Vec<pb::TransactionInfo>,
-    /// The weight of each shard. See [`eggs_proto::balance`].
+    /// The weight of each shard for load balancing. See [`eggs_proto::balance`].
     pub weights: BTreeMap<GroupId, u64>,
-    /// How the spans of each shard are spread, for the shards that know. `disks_hash` identifies the disks on
-    /// which the counts are based. See [`pb::LedGroup`].
+    /// How the spans of each shard are spread over the disks, for the shards that have counted them.
+    /// `disks_hash` identifies the disks on which the counts are based. See [`pb::LedGroup`].
     pub spans: BTreeMap<GroupId, pb::SpanCounts>,
     pub disks_hash: u64,
 }
 
-/// The settings of a store. The registry decides which replicas it has.
+/// The settings of a metadata daemon (store). The registry decides which replicas the daemon has.
 #[derive(Debug, Clone)]
 pub struct Config {
     /// The store's data directory. Created if missing.
@@ -64,7 +65,7 @@ pub struct Config {
     pub host: String,
     /// The cluster secret, which authenticates this store to shuckle and to the other stores.
     pub secret: Secret,
-    /// `HOST:PORT` of each known shuckle.
+    /// `HOST:PORT` of each known replica of the registry (shuckle).
     pub shuckle: Vec<String>,
     /// Whether a leader may serve reads under a lease.
     pub read_lease: bool,
@@ -91,7 +92,7 @@ pub struct Settings {
     pub snapshot_bytes_per_second: u64,
 }
 
-/// One store of replicas in this process.
+/// A metadata daemon's data directory and the raft replicas that run on it in this process.
 #[derive(Debug)]
 pub struct Store {
     kind: pb::StoreKind,
@@ -112,8 +113,8 @@ pub struct Store {
     boot: u64,
     /// Triggers a heartbeat, because the leader or the members of a group have changed.
     heartbeat_trigger: Arc<Notify>,
-    /// The progress marker of membership changes at the last heartbeat, and the number of consecutive
-    /// heartbeats for which it has not changed.
+    /// A value that summarized the progress of membership changes at the last heartbeat, and the number of
+    /// consecutive heartbeats for which that value has not changed.
     changing: Mutex<(Option<u64>, u32)>,
 }
 
@@ -172,7 +173,8 @@ impl Store {
         let (handle, runner) = start(&mut directory, &options, may_start_empty, machine_of, on_event)?;
         let known = OnceLock::new();
         if let Some(cluster) = cluster {
-            // The cluster is known from an earlier run, so peers can be checked even without shuckle.
+            // The cluster id is known from an earlier run, so peers can be verified even while the registry
+            // (shuckle) is unreachable.
             handle.join(cluster, secret.clone());
             let _ = known.set(cluster);
         }
@@ -240,8 +242,8 @@ impl Store {
         clock_problem(self.handle.clock_offset()).map_or(Ok(()), Err)
     }
 
-    /// Finds the cluster, claims the directory for it and begins to watch its map. Returns `None` if `stop`
-    /// was cancelled first.
+    /// Finds the cluster, records in the data directory that it belongs to that cluster, and begins to watch
+    /// the cluster map. Returns `None` if `stop` was cancelled first.
     ///
     /// # Errors
     /// Fails only on problems that retrying cannot solve.
@@ -354,9 +356,9 @@ impl Store {
         }
     }
 
-    /// Prevents older versions from opening the directory once the whole cluster runs the new version. Groups
-    /// use no new features until all stores have reported this step, so a store that is downgraded before
-    /// then finds no data that it cannot read.
+    /// Prevents older versions from opening the data directory once the whole cluster runs the new version.
+    /// Groups use no new features until all stores have reported that they did this, so a store that is
+    /// downgraded before then finds no data that it cannot read.
     fn close_to_older(&self, map: &pb::ClusterMapReply) {
         let closed = self.directory.lock().close_below(level::of_cluster(map));
         match closed {
@@ -480,8 +482,8 @@ fn changing(led: &[pb::LedGroup], map: &pb::ClusterMapReply) -> Option<u64> {
     })
 }
 
-/// Returns whether a running `eggsctl up` owns this store. If so, its list of registries includes those of
-/// all other hosts, so a single entry means a single host.
+/// Returns whether a running `eggsctl up` owns this store. If so, the store's list of registry addresses
+/// covers every host, so a single entry means that the cluster has a single host.
 fn is_run_by_up(store: &Path) -> bool {
     store.parent().is_some_and(|above| {
         DataDirectory::peek(above, "embedded").is_ok_and(|cluster| cluster.is_some())

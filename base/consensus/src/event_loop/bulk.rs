@@ -1,7 +1,7 @@
 //! The FIFO queue in which bulk writes wait until the store has capacity for them (CS-11).
 //!
 //! Only a few bulk writes are in flight at a time. This keeps the queues short for small writes, and keeps
-//! turns short no matter how many callers are importing data.
+//! event loop iterations short no matter how many callers are importing data.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -18,7 +18,8 @@ const WAIT_MAX: Duration = Duration::from_secs(2);
 /// If no bulk write has completed for this long, the store is considered stuck rather than busy. The limit is
 /// generous because a long snapshot can hold up its group.
 const STUCK_AFTER: Duration = Duration::from_secs(300);
-/// A write that arrives within this time after another was rejected as overdue may be a retry of that write.
+/// A write that arrives within this time after another was rejected for waiting too long may be a retry of
+/// that write.
 const REPEATED_WITHIN: Duration = Duration::from_secs(30);
 /// Maximum number of queued writes. Further writes are rejected immediately.
 const WAITING_MAX: usize = 1024;
@@ -89,7 +90,7 @@ impl<W> BulkWriteQueue<W> {
         self.in_flight.extend(in_flight.map(|in_flight| (group, in_flight - 1)));
     }
 
-    /// Returns when the oldest queued write becomes overdue.
+    /// Returns when the oldest queued write will have waited too long and must be rejected.
     pub(super) fn due(&self) -> Option<Instant> {
         self.waiting.front().map(|&(since, ..)| since + WAIT_MAX)
     }

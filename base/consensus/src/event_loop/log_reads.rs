@@ -7,8 +7,8 @@ use eggs_proto::pb;
 use super::EventLoop;
 use crate::message::LogReader;
 
-/// Maximum number of log reads answered per turn. This allows one for each place (backup destination), so
-/// that all places keep up even when turns are long.
+/// Maximum number of log reads answered per event loop iteration. This allows one for each backup
+/// destination, so that all backups keep up even when iterations are long.
 const ANSWERS_PER_TURN: usize = 4;
 
 impl EventLoop {
@@ -23,8 +23,8 @@ impl EventLoop {
         }
     }
 
-    /// Answers pending log reads. Runs after the turn's other replies have been sent, so that it does not
-    /// delay them.
+    /// Answers pending log reads. Runs after the other replies of this event loop iteration have been sent,
+    /// so that it does not delay them.
     pub(super) fn answer_log_reads(&mut self) -> Result<(), GroupError> {
         let now = self.now();
         for _ in 0..ANSWERS_PER_TURN {

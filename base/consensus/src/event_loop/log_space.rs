@@ -22,24 +22,25 @@ use crate::open::FileReplicas;
 use crate::space::{StoreSpace, bytes_below};
 use crate::state_files;
 
-/// The log's limit is at least the total snapshot size divided by this number. The log then has about a
+/// The log's size limit is at least the total snapshot size divided by this number. The log then has about a
 /// quarter of the snapshots' bytes, and the snapshot cost per byte of log stays constant, however large the
 /// snapshots are.
 const SNAPSHOTS_SHARE: u64 = 16;
-/// Space is reclaimed when `1 / PURGE_EVERY_SHARE` of the log's limit has been written since the last purge,
-/// or when logs were truncated.
+/// Unneeded log files are purged when `1 / PURGE_EVERY_SHARE` of the log's size limit has been written since
+/// the last purge, or when logs were truncated.
 const PURGE_EVERY_SHARE: u64 = 32;
-/// While truncations are pending, a purge waits for them until this multiple of the log's limit has been
-/// written. Otherwise raft-engine would copy all untruncated entries of groups that have few entries, however
-/// large those entries are.
+/// While log truncations are pending, the purge of old log files waits for them until this multiple of the
+/// log's size limit has been written. Otherwise raft-engine would copy all untruncated entries of groups that
+/// have few entries, however large those entries are.
 const WAIT_FOR_CUTS: u64 = 2;
-/// Maximum size of the entries held for backups, as a multiple of the log's limit. For scale, 10 s of 14,000
-/// files per second with 4 KiB of inline data each is 570 MB.
+/// Maximum size of the log entries that are kept only for backups, as a multiple of the log's size limit. For
+/// scale, 10 s of 14,000 files per second with 4 KiB of inline data each is 570 MB.
 const HELD_LIMITS: u64 = 4;
-/// Time after startup at which the logs of all groups are shortened if they are too long, however little has
-/// been written. The previous run may have ended before shortening was due.
+/// Time after startup at which the logs of all groups are truncated if they are too long, however little has
+/// been written. The previous process may have exited before that truncation was due.
 const SHORTEN_AFTER: Duration = Duration::from_secs(60);
-/// Minimum interval between checks of the free space and the log size. The checks run before a turn.
+/// Minimum interval between checks of the free space and the log size. The checks run at the start of an
+/// event loop iteration.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// Delay after a write before the store's files are measured. Also the interval between measurements while
 /// space is being freed.
@@ -55,10 +56,11 @@ pub(crate) struct LogSpace {
     /// another measurement is needed even without changes.
     measured: (Instant, Option<u64>),
     purging: Option<JoinHandle<()>>,
-    /// The peak number of bytes held for backups since the last purge. The log files may still contain that
-    /// much.
+    /// The peak size of the log entries kept for backups since old log files were last purged. The log files
+    /// may still contain that much.
     held_peak: u64,
-    /// The number of bytes written, and the value of [`cuts`], at the last purge.
+    /// The number of bytes written to the log, and the truncation count ([`cuts`]), when old log files were
+    /// last purged.
     purged_at: (u64, u64),
     started: Instant,
     /// The number of bytes written when the logs of all groups were last shortened, and the truncation count
@@ -66,7 +68,8 @@ pub(crate) struct LogSpace {
     shortened_at: Option<(u64, u64)>,
 }
 
-/// Returns how many times logs have been truncated, either at a snapshot or later.
+/// Returns how many times logs have been truncated, either after a snapshot or when entries kept for backups
+/// were released.
 fn cuts(replicas: &FileReplicas) -> u64 {
     replicas.truncations() + replicas.releases()
 }
@@ -100,8 +103,8 @@ impl LogSpace {
         self.space.record_metrics(labels);
     }
 
-    /// Returns when [`LogSpace::check`] must next be called even if no turn runs. `now` is the monotonic time
-    /// of the replicas.
+    /// Returns when [`LogSpace::check`] must next be called even if the event loop has no other work. `now`
+    /// is the monotonic time of the replicas.
     pub(crate) fn due(&self, replicas: &FileReplicas, now: Duration) -> Option<Instant> {
         let release = replicas
             .held_until()
@@ -113,9 +116,9 @@ impl LogSpace {
         (self.measured.1 != Some(changes(replicas))).then(|| self.measured.0 + MEASURE_INTERVAL)
     }
 
-    /// Checks the free space and the log size, and frees space if needed. Call this before each turn and at
-    /// the time that `due` returns. `now` is the monotonic time of the replicas. Returns whether the state
-    /// must be rebuilt.
+    /// Checks the free space and the log size, and frees space if needed. Call this before each event loop
+    /// iteration and at the time that `due` returns. `now` is the monotonic time of the replicas. Returns
+    /// whether the state must be rebuilt.
     pub(crate) fn check(&mut self, replicas: &mut FileReplicas, name: &str, now: Duration) -> bool {
         let is_due = self.measure_at(replicas).is_some_and(|at| at <= Instant::now());
         if !is_due && self.checked_at.elapsed() < CHECK_INTERVAL {
@@ -138,7 +141,8 @@ impl LogSpace {
         let is_freeing = disk.is_tight() || self.freeing.goes_on();
         let grown_limit = if is_freeing { 1 } else { self.snapshot_bytes / SNAPSHOTS_SHARE };
         let limit = replicas.log().limit.max(grown_limit).max(1);
-        // Set the hold limit before applying remedies, which do not expect to rewrite held entries.
+        // Limit the log entries that are kept for backups before freeing space, because the steps that free
+        // space do not expect to rewrite such entries.
         replicas.hold_at_most(if is_freeing { 0 } else { HELD_LIMITS * limit }, now);
         let held = replicas.held_bytes();
         self.held_peak = self.held_peak.max(held);
@@ -169,8 +173,8 @@ impl LogSpace {
         let due = grown >= limit / PURGE_EVERY_SHARE || cuts(replicas) != self.purged_at.1;
         let cut = self.shortened_at.map_or(0, |(_, cut)| cut);
         let early = truncations < cut && grown < WAIT_FOR_CUTS * limit;
-        // Rewritten entries count only once most of them are no longer needed. Otherwise all other entries
-        // would be rewritten early too.
+        // The files of rewritten entries count towards the log's size limit only once most of their entries
+        // are no longer needed. Otherwise they would cause all other entries to be rewritten early too.
         let is_long = || appended >= limit + held || log >= limit.max(3 * replicas.needs().log_bytes) + held;
         // A full disk may have no space for the entries that a purge rewrites.
         if due && !early && !self.space.is_full() && self.purging.is_none() && is_long() {

@@ -14,14 +14,15 @@ use eggs_proto::StoreId;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
-/// Number of times that a message and its reply wait for the runtime: each is written by one task and read by
-/// another.
+/// Number of times that a peer message and its reply wait to be scheduled by the async runtime: each is
+/// written by one task and read by another.
 const WAITS: usize = 4;
-/// Number of ticks for which throttling lasts. This is long enough for groups to elect leaders, transfer
-/// leadership to the preferred stores, and go to sleep.
+/// Number of ticks for which raft's timers are slowed down to match a lagging async runtime. This is long
+/// enough for groups to elect leaders, transfer leadership to the preferred stores, and go to sleep.
 const PATIENT_TICKS: usize = 50;
-/// Maximum number of consecutive ticks that are held back. The probe may be stuck behind one blocked worker
-/// while the other workers still carry messages.
+/// Maximum number of consecutive ticks that are withheld from raft while the async runtime seems to lag. The
+/// task that probes the runtime may be stuck behind one blocked worker while the other workers still carry
+/// messages.
 const HELD_MAX: usize = 9;
 /// Time without a message after which a peer is late. Peers send a heartbeat every three ticks, and count as
 /// unresponsive after seven.

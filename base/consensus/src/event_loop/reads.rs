@@ -1,5 +1,5 @@
-//! Confirms and runs the reads of a turn: on the consensus thread if there are few, and on all cores if there
-//! are many.
+//! Confirms leadership for the reads of one event loop iteration, and runs them: on the consensus thread if
+//! there are few, and on all cores if there are many.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,7 @@ use crate::sled_state::GroupView;
 use crate::thread_pool::{self, PARALLEL_OPS_MIN};
 use crate::views::{GroupTables, KeptView, Views};
 
-/// A read, and the groups that must be confirmed before it runs.
+/// A read, and the groups whose leadership must be confirmed before it runs.
 pub(super) type NewRead = (Waiting<Box<dyn ReplicaRead>>, Vec<GroupId>);
 
 /// The groups of this store, as reads see them.
@@ -99,7 +99,7 @@ impl GroupTables for Tables<'_> {
 }
 
 impl EventLoop {
-    /// Runs and answers the reads that do not have to wait for a confirmation.
+    /// Runs and answers the reads that do not have to wait for a leadership confirmation.
     pub(super) fn run_reads(&mut self, reads: Vec<NewRead>) {
         let mut here =
             ReadableGroups { replicas: &mut self.replicas, shared: &self.shared, uptime: self.uptime };

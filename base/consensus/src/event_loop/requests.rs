@@ -13,17 +13,17 @@ use crate::message::{InboxRequest, PendingWrite};
 use crate::reads::READS_MAX;
 use crate::views::Views;
 
-/// Maximum number of requests admitted before a turn, to bound the turn's duration.
+/// Maximum number of requests admitted per event loop iteration, to bound the iteration's duration.
 const REQUESTS_PER_TURN: usize = 512;
-/// Byte budget for the bulk writes of one turn. Once it is reached, further bulk writes wait for the next
-/// turn.
+/// Byte budget for the bulk writes of one event loop iteration. Once it is reached, further bulk writes wait
+/// for the next iteration.
 const BULK_BYTES_PER_TURN: usize = 64 << 10;
 /// Maximum number of requests that wait for groups to start. Further requests are answered as if the group
 /// had no leader.
 const EARLY_MAX: usize = 4096;
 
-/// The reads and small writes of a turn. None of them has been answered yet, so they may take effect in any
-/// order.
+/// The reads and small writes of one event loop iteration. None of them has been answered yet, so they may
+/// take effect in any order.
 #[derive(Default)]
 struct TurnRequests {
     reads: Vec<NewRead>,
@@ -31,7 +31,7 @@ struct TurnRequests {
 }
 
 impl EventLoop {
-    /// Admits the requests for the next turn. Returns whether there were any.
+    /// Admits the requests for the next event loop iteration. Returns whether there were any.
     pub(super) fn take_requests(&mut self) -> bool {
         let taken = self.requests.len().min(REQUESTS_PER_TURN);
         let requests = self.requests.drain(..taken).collect::<Vec<_>>();
@@ -39,7 +39,8 @@ impl EventLoop {
         self.take_bulk() || taken > 0
     }
 
-    /// Proposes queued bulk writes and rejects overdue ones. Returns whether any write was proposed.
+    /// Proposes queued bulk writes, and rejects those that have waited too long. Returns whether any write
+    /// was proposed.
     fn take_bulk(&mut self) -> bool {
         let mut bytes = 0;
         while bytes < BULK_BYTES_PER_TURN

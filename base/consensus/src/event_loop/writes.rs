@@ -1,4 +1,5 @@
-//! Prepares the writes of a turn, using one core per group, and then proposes them.
+//! Builds the commands for the writes of one event loop iteration, using one core per group, and then
+//! proposes them.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
 //! Writes each group's entries to separate records, ahead of the last record of a write.
 //!
-//! To read one entry, raft-engine reads, verifies and decompresses its whole record. If all groups of a turn
-//! shared one record, reading one group's entries would read those of all other groups too. Such reads happen
+//! To read one entry, raft-engine reads, verifies and decompresses its whole record. If all groups in a write
+//! shared one record, reading one group's entries would read all other groups' entries too. Such reads happen
 //! at startup, for a follower that was offline, and when old entries are rewritten.
 //!
 //! Only the last record is synced, so a crash may leave the earlier records without it, and a purge may see
@@ -40,7 +40,8 @@ impl LogFiles {
             if left <= SHARED_BYTES_MAX || left == bytes {
                 break;
             }
-            // A group's second write builds on its first, which is not in the log yet.
+            // Do not write ahead the entries of a group's second write, because they build on its first
+            // write, which is not in the log yet.
             if !seen.insert(region) || !self.only_appends(write)? {
                 continue;
             }

@@ -27,7 +27,7 @@ use crate::log_files::records::{self, Header};
 const APPENDED: &str = "raftlog";
 const MOVED: &str = "rewrite";
 
-/// Returns the files that raft-engine will ignore because they precede a gap.
+/// Returns the log files that raft-engine will ignore because they precede a gap in the file numbers.
 ///
 /// # Errors
 /// Returns `Damaged` if a file is missing.
@@ -36,7 +36,8 @@ pub(crate) fn stale_files(log: &Path, may_have_gaps: bool) -> Result<Vec<PathBuf
     for kind in [APPENDED, MOVED] {
         let files = files(log, kind)?;
         let numbers: Vec<u64> = files.iter().map(|(number, _)| *number).collect();
-        // Rewrite files were never recycled, so they cannot have harmless gaps.
+        // The files that hold rewritten entries were never recycled, so a gap in their numbers is never
+        // harmless.
         let count = log_loss::stale_files(&numbers, may_have_gaps && kind == APPENDED)
             .map_err(|error| ConsensusError::Damaged(format!("{}/*.{kind}: {error}", log.display())))?;
         stale.extend(files.into_iter().take(count).map(|(_, path)| path));
@@ -100,9 +101,10 @@ pub(crate) fn verify(
             if header.is_some() && whole < bytes.len() && end.sequence > 0 {
                 torn = Some(TornWrite { path: path.clone(), at: whole as u64 });
             }
-            // A write begins only after the previous one is durable. So a crash explains this end only if it
-            // is followed by nothing later than the next write, whose last record may have reached the disk
-            // without its earlier, unsynced records.
+            // Decide whether the invalid bytes are a torn write or damage. A write begins only after the
+            // previous one is durable, so after a crash only records of the next write can follow them: its
+            // last record may have reached the disk without its earlier, unsynced records. A record of any
+            // later write proves damage.
             let header = header.unwrap_or(Header::usual(number));
             let later = records::later_write(&bytes[whole..], header);
             if later.is_some_and(|later| later > end.sequence + 1) {
@@ -113,8 +115,9 @@ pub(crate) fn verify(
     Ok((end, torn))
 }
 
-/// Returns the number of the newest rewrite file and the length of its written part. Used while the log is
-/// open. `before` is the previous result, and the part that it covers is not read again.
+/// Returns the number of the newest file to which raft-engine has rewritten old entries, and the length of
+/// its written part. Used while the log is open. `before` is the previous result, and the part that it covers
+/// is not read again.
 pub(crate) fn moved(log: &Path, before: (u64, u64)) -> io::Result<(u64, u64)> {
     let files = files(log, MOVED).map_err(|error| io::Error::other(error.to_string()))?;
     let Some((number, path)) = files.last() else { return Ok((0, 0)) };

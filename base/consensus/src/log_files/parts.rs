@@ -1,5 +1,5 @@
-//! Reads a long range of entries in parallel parts, on all cores. This helps because small entries that were
-//! written in different turns cost one system call each.
+//! Reads a long range of log entries in parallel parts, on all cores. This helps because small entries that
+//! were written in different log writes cost one system call each.
 
 use eggs_consensus_core::eraftpb::Entry;
 use eggs_consensus_core::{GroupId, LogStore, StorageError};
@@ -8,8 +8,8 @@ use crate::thread_pool::{self, PARALLEL_OPS_MIN};
 
 const PART_ENTRIES: u64 = PARALLEL_OPS_MIN as u64;
 
-/// Like [`LogStore::entries`], but reads in parallel. At most one round of parts is read needlessly, and none
-/// if the first part already reaches `max_bytes`.
+/// Like [`LogStore::entries`], but reads several parts of the range in parallel. At most one batch of parts
+/// is read beyond `max_bytes`, and none if the first part already reaches `max_bytes`.
 pub(super) fn entries(
     log: &impl LogStore,
     group: GroupId,

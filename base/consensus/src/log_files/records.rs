@@ -13,13 +13,14 @@
 
 const MAGIC: &[u8] = b"RAFT-LOG-FILE-HEADER-9986AB3E47F320B394C8E84916EB0ED5";
 const RECORD_HEADER_BYTES: usize = 16;
-/// Highest valid compression type: 0 is none, and 1 is LZ4.
+/// Highest valid compression type: 0 means uncompressed, and 1 means LZ4.
 const COMPRESSION_MAX: u8 = 1;
 const CRC_BYTES: usize = 4;
 /// The bytes that precede a write's sequence number: the key's length, the key, and the value's length.
 const BEFORE_SEQUENCE: &[u8] = b"\x08sequence\x08";
 
-/// A parsed file header. Its signature distinguishes the file's records from the records of other files.
+/// The parsed header of a log file. Its signature distinguishes the file's records from the records of other
+/// files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Header {
     /// Length of the file header.

@@ -1,9 +1,9 @@
-//! The mark, `DIR/log.written`: a file next to the log that records where the log ended after its last write.
+//! The file `DIR/log.written` (the mark), which records where the log ended after its last write.
 //!
 //! raft-engine truncates its newest file at the first byte that it cannot read. A log that has lost its end
-//! therefore looks like a log whose last write was torn by a crash, and the mark distinguishes the two. The
-//! mark is written after the log has been synced, and is rarely synced itself. So it is never ahead of the
-//! log, and killing the process leaves it intact.
+//! therefore looks like a log whose last write was torn by a crash, and `log.written` distinguishes the two.
+//! The file is written after the log has been synced, and is rarely synced itself. So it is never ahead of
+//! the log, and killing the process leaves it intact.
 //!
 //! Layout, with little-endian integers:
 //!
@@ -48,8 +48,8 @@ impl LogMarkFile {
         directory.join("log.written")
     }
 
-    /// Reads the mark. Returns `None` if it is missing or cannot be decoded: the mark is not synced, so a
-    /// power loss may destroy it.
+    /// Reads the recorded end of the log from `log.written`. Returns `None` if the file is missing or cannot
+    /// be decoded: it is not synced, so a power loss may destroy it.
     pub(crate) fn load(directory: &Path) -> io::Result<Option<LogMark>> {
         match fs::read(LogMarkFile::path(directory)) {
             Ok(bytes) => Ok(decode(&bytes)),
@@ -58,8 +58,8 @@ impl LogMarkFile {
         }
     }
 
-    /// Durably replaces the mark, so that a mark always exists from now on. The log must already be durable
-    /// up to `mark`.
+    /// Durably writes `log.written`, so that a record of the log's end always exists from now on. The log
+    /// must already be durable up to the position in `mark`.
     pub(crate) fn create(directory: &Path, mark: LogMark) -> io::Result<Self> {
         let path = LogMarkFile::path(directory);
         let file = OpenOptions::new().write(true).create(true).truncate(false).open(&path)?;
@@ -73,7 +73,8 @@ impl LogMarkFile {
         self.mark
     }
 
-    /// Writes the mark without syncing it. Returns the file, so that the caller can sync it if needed.
+    /// Records the end of the log in `log.written`, without syncing the file. Returns the file, so that the
+    /// caller can sync it if needed.
     pub(crate) fn save(&mut self, mark: LogMark) -> io::Result<Arc<File>> {
         self.mark = mark;
         let write = self.file.write_all_at(&encode(&mark), 0);

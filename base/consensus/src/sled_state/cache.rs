@@ -1,7 +1,7 @@
-//! The in-memory cache of leaves, with one budget for all groups of a store.
+//! The in-memory cache of leaves (the rows of one key range), with one budget for all groups of a store.
 //!
 //! Eviction uses the CLOCK algorithm: a hand cycles through the leaves of each group, and evicts the leaves
-//! that have not been used since it last passed them.
+//! that have not been used since the hand last passed them.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -14,8 +14,8 @@ use parking_lot::{Mutex, RwLock};
 
 use super::leaf::Leaf;
 
-/// Maximum number of leaves that one group's hand passes before the next group's hand moves. In a group with
-/// few leaves, the hand passes `1 / SWEEP_SHARE` of them instead.
+/// Maximum number of cached leaves that CLOCK eviction examines in one group before it moves on to the next
+/// group. In a group with few leaves, it examines `1 / SWEEP_SHARE` of them instead.
 const SWEEP_MAX: usize = 32;
 const SWEEP_SHARE: usize = 16;
 
@@ -127,8 +127,8 @@ impl Leaves {
         self.by_lower_bound.remove(lower).map_or(0, |cached| cached.leaf.memory())
     }
 
-    /// Advances the hand by one leaf, and evicts that leaf if it was not used. Returns the number of bytes
-    /// freed.
+    /// Advances the CLOCK eviction hand by one cached leaf, and evicts that leaf if it was not used recently.
+    /// Returns the number of bytes freed.
     fn move_hand(&mut self) -> usize {
         let later = (Bound::Excluded(&self.hand[..]), Bound::Unbounded);
         let next = self.by_lower_bound.range::<[u8], _>(later).chain(&self.by_lower_bound).next();

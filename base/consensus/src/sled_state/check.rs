@@ -13,8 +13,9 @@ use super::stored::StoredGroup;
 use super::write::GroupHead;
 use crate::cause::is_refusal;
 
-/// Returns the group's applied row if the rows match its hash. Otherwise removes any rows and returns `None`.
-/// `files` are the numbers of the group's page files.
+/// Verifies a group's stored rows. If they match the stored state hash, returns the record of that hash and
+/// the applied log position (the applied row). Otherwise removes any rows and returns `None`. `files` are the
+/// numbers of the group's page files.
 pub(super) fn check(stored: &StoredGroup, files: &[u32]) -> Result<Option<AppliedRow>, StorageError> {
     stored.database.open()?;
     let applied = GroupHead::read(stored)?.map(|head| head.finish(stored)).transpose()?;
@@ -75,8 +76,8 @@ fn compare(
     Ok(())
 }
 
-/// Removes all rows of a group. The head is removed first, so that after a crash the next check removes the
-/// rest.
+/// Removes all rows of a group. The record of the applied log position (the head) is removed first, so that
+/// after a crash the startup check removes the rest.
 fn remove_rows(stored: &StoredGroup) -> Result<(), StorageError> {
     stored.page_bytes.store(0, Relaxed);
     let prefix = stored.group.0.to_be_bytes();

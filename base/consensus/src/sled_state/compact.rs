@@ -13,7 +13,8 @@ use super::stored::{SledChange, SledKeyKind, StoredGroup};
 
 /// Minimum amount of garbage for which compaction is worthwhile, unless the disk is nearly full.
 const GARBAGE_BYTES_MIN: u64 = 256 << 10;
-/// On a nearly full disk, a group is compacted when its garbage exceeds `1 / TIGHT_SHARE` of its live pages.
+/// On a nearly full disk, a group's page file is compacted when its garbage exceeds `1 / TIGHT_SHARE` of its
+/// live pages.
 const TIGHT_SHARE: u64 = 8;
 /// Number of pages that are copied before their new locations are recorded in sled.
 const PAGES_AT_ONCE: usize = 1024;

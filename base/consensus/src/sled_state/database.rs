@@ -32,8 +32,8 @@ const FLUSH_EVERY_MS: u64 = 5000;
 const UNLOCK_WAIT_MAX: Duration = Duration::from_secs(10);
 /// Size of the segments that make up sled's file. Each segment has a header.
 const SEGMENT_BYTES: u64 = 512 << 10;
-/// Minimum file size for shrinking. On a nearly full disk `TIGHT_FILE_BYTES_MIN` applies instead, which is
-/// about the size of an empty database.
+/// Minimum size at which a sled file is compacted. On a nearly full disk `TIGHT_FILE_BYTES_MIN` applies
+/// instead, which is about the size of an empty database.
 const FILE_BYTES_MIN: u64 = 32 << 20;
 const TIGHT_FILE_BYTES_MIN: u64 = 3 * SEGMENT_BYTES;
 /// Number of extra bytes that sled stores with each key-value pair.
@@ -50,7 +50,7 @@ pub(super) struct Database {
     opened: OnceLock<Result<(), StorageError>>,
     /// The open database and its number in [`names`]. `None` before it is opened and after it is closed.
     sled: RwLock<Option<(sled::Db, u32)>>,
-    /// Writers hold this lock shared. A copy or a flush holds it exclusively.
+    /// Writers hold this lock in shared mode. Compacting or flushing the database holds it exclusively.
     writers: RwLock<()>,
     entry_bytes: AtomicU64,
     last_size_check: Mutex<LastSizeCheck>,
@@ -58,7 +58,8 @@ pub(super) struct Database {
     failure: OnceLock<StorageError>,
 }
 
-/// When the file's size was last checked, and the sizes of the file and of its entries after the last copy.
+/// When the file's size was last checked, and the sizes of the file and of its entries after the last
+/// compaction.
 struct LastSizeCheck {
     at: Instant,
     length: u64,

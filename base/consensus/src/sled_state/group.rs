@@ -21,7 +21,7 @@ const ROW_OVERHEAD_BYTES: usize = 160;
 pub(super) struct SledGroup {
     pub(super) view: GroupView,
     pub(super) stored: Arc<StoredGroup>,
-    /// The group's applied row, which also covers the changes that are still in memory.
+    /// The group's applied log position and state hash, including the changes that are still in memory.
     pub(super) applied: Option<AppliedRow>,
     pub(super) recent: RecentChanges,
     writing: Option<StagedChanges>,
@@ -43,7 +43,8 @@ pub(super) struct RecentChanges {
 struct StagedChanges {
     bytes: usize,
     applied: Option<AppliedRow>,
-    /// The generation of the views that may not include all of the changes being written.
+    /// A weak reference to the token shared by the read views that may predate some of the changes being
+    /// written.
     earlier_views: Weak<Generation>,
 }
 
@@ -51,7 +52,7 @@ struct StagedChanges {
 pub(super) struct GroupWriteJob {
     pub(super) stored: Arc<StoredGroup>,
     pub(super) changes: Changes,
-    /// The applied row to write, or `None` if nothing has changed.
+    /// The applied log position and state hash to write with the changes, or `None` if nothing has changed.
     pub(super) applied: Option<AppliedRow>,
     pub(super) bytes: usize,
     pub(super) is_tight: bool,
@@ -105,8 +106,9 @@ impl SledGroup {
         self.writing.is_some()
     }
 
-    /// Stages the recent changes for writing, unless earlier changes are still staged. Returns `None` while
-    /// any view exists that lacks the staged changes; `wake` is called when the last such view is dropped.
+    /// Stages the recent changes for writing, unless earlier changes are still staged. Returns `None` while a
+    /// reader still has a view of the rows that predates the staged changes; `wake` is called when the last
+    /// such view is dropped.
     pub(super) fn begin_write(&mut self, wake: &Wake) -> Option<GroupWriteJob> {
         let writing = self.writing.get_or_insert_with(|| {
             self.view.writing = std::mem::take(&mut self.view.recent);

@@ -1,5 +1,6 @@
 //! Tests that after the process is killed, the state contains every group as it was at some instant, with
-//! rows that match its applied row (CO-2). Otherwise a start after a kill would have to rebuild groups.
+//! rows that match its recorded log position and hash (CO-2). Otherwise a start after a kill would have to
+//! rebuild groups.
 //!
 //! Run `EGGS_TEST_ROUNDS=2000 cargo test -p eggs-consensus killed -- --nocapture` to kill the process more
 //! often.
@@ -19,8 +20,8 @@ const ROUNDS: u64 = 20;
 /// Maximum factor by which the test may exceed its planned rounds. On a busy machine, it takes more rounds
 /// until every group has been written.
 const ROUNDS_FACTOR_MAX: u64 = 10;
-/// Number of rounds between checks, so that the files left by one kill are also opened and written by a
-/// process that is killed in turn.
+/// Number of kills between verifications of the state, so that the files left by one kill are also opened and
+/// written by a process that is killed in turn.
 const ROUNDS_PER_CHECK: u64 = 3;
 /// Maximum lifetime of the child process, including its startup time.
 const LIFE_MAX_MS: u64 = 400;

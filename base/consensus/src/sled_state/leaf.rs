@@ -116,12 +116,14 @@ impl Bounds {
     }
 }
 
-/// The part of a leaf that sled stores: its bounds, the location of its page, and its loose rows.
+/// The part of a leaf (the rows of one key range) that sled stores: the range's bounds, the location of its
+/// page, and the changed rows that are not yet packed into the page (loose rows).
 #[derive(Debug, Clone, Default)]
 pub(super) struct LeafLayout {
     pub(super) bounds: Bounds,
     pub(super) page: Option<PageLocation>,
-    /// The loose rows, sorted by key. A `None` value deletes that row from the page.
+    /// The changed rows that are stored individually in sled and override the page (loose rows), sorted by
+    /// key. A `None` value deletes that row from the page.
     pub(super) loose: Vec<(Bytes, Option<Bytes>)>,
 }
 
@@ -134,7 +136,7 @@ impl LeafLayout {
 #[derive(Debug)]
 pub(super) struct Leaf {
     pub(super) layout: LeafLayout,
-    /// The rows of the page, merged with the loose rows.
+    /// The rows of the page, merged with the later changes that are stored individually in sled (loose rows).
     pub(super) rows: PackedRows,
 }
 
@@ -149,7 +151,8 @@ impl Leaf {
         into.extend(rows.map(|(key, value)| (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value))));
     }
 
-    /// Returns a copy of the leaf that includes a loose row that was just written to sled.
+    /// Returns a copy of the leaf that includes a changed row that was just written individually to sled (a
+    /// loose row).
     pub(super) fn with_loose(&self, key: &[u8], value: Option<&[u8]>) -> Leaf {
         let mut layout = self.layout.clone();
         layout.loose.retain(|(found, _)| found != key);

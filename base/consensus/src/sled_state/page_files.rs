@@ -109,8 +109,8 @@ pub(super) fn require_space(has_room: FreeSpaceCheck<'_>, bytes: u64) -> io::Res
     if has_room(bytes) { Ok(()) } else { Err(Errno::NOSPC.into()) }
 }
 
-/// Appends pages to a file. Pages that have not been [kept](Appender::keep) are truncated when the appender
-/// is dropped.
+/// Appends pages to a file. Pages that have not been [committed](Appender::keep) are truncated when the
+/// appender is dropped.
 pub(super) struct Appender<'a> {
     file: File,
     number: u32,
@@ -143,8 +143,8 @@ impl<'a> Appender<'a> {
         })
     }
 
-    /// Makes all pages durable and keeps them. Fails if that would not leave free space for `more` additional
-    /// bytes.
+    /// Makes all appended pages durable and commits them, so that dropping the appender does not truncate
+    /// them. Fails if that would not leave free space for `more` additional bytes.
     pub(super) fn keep(&mut self, more: u64) -> io::Result<()> {
         self.sync(more)?;
         self.kept = self.offset;
@@ -161,8 +161,8 @@ impl<'a> Appender<'a> {
 }
 
 impl Drop for Appender<'_> {
-    /// Truncates the pages that were not kept, because otherwise each retry on a full disk would use up more
-    /// space. If truncation fails, the pages remain as garbage until the file is compacted.
+    /// Truncates the pages that were appended but not committed, because otherwise each retry on a full disk
+    /// would use up more space. If truncation fails, the pages remain as garbage until the file is compacted.
     fn drop(&mut self) {
         if self.offset > self.kept || !self.unwritten.is_empty() {
             let _ = self.file.set_len(self.kept);

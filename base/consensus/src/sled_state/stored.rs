@@ -2,8 +2,8 @@
 //! one thread writes.
 //!
 //! ```text
-//! group 0         u32 length, the applied row, and the rest of a write that is under way
-//! group 1 key     a leaf begins at this key; its value is the place of its page. The first leaf begins at the empty key
+//! group 0         u32 length, the applied log position, and the unfinished changes of a write in progress
+//! group 1 key     a leaf (key range) begins at this key; the value locates its page. The first begins at the empty key
 //! group 2 key     a loose row, which overrides the page of its leaf: 1 and the value, or 0 if the row is deleted
 //! ```
 //!
@@ -147,7 +147,8 @@ impl StoredGroup {
         Ok(LeafLayout { bounds, page: page.transpose()?, loose })
     }
 
-    /// Reads the rows of a leaf: the rows of its page, merged with its loose rows.
+    /// Reads the rows of one key range (a leaf): the rows of its page, merged with the later changes that are
+    /// stored individually in sled (loose rows).
     pub(super) fn rows(&self, files: &PageFiles, layout: &LeafLayout) -> Result<PackedRows, StorageError> {
         let page = layout.page.map(|place| files.read_rows(place)).transpose();
         let page = page.map_err(|error| self.failed(error))?.unwrap_or_default();

@@ -19,10 +19,12 @@ use crate::workers::Wake;
 /// rows.
 pub(super) type Changes = immutable_chunkmap::map::Map<Bytes, Option<Bytes>, 32>;
 
-/// A token shared by all views that were cloned between the start of one write and the start of the next.
+/// A token shared by all read views of a group that were created between the start of one write to disk and
+/// the start of the next.
 #[derive(Default)]
 pub(super) struct Generation {
-    /// The callback to invoke when the generation's last view is dropped. Set if a write is waiting for that.
+    /// The callback to invoke when the last read view that shares this token is dropped. Set if a write is
+    /// waiting for that.
     pub(super) awaited_by: OnceLock<Wake>,
 }
 

@@ -1,9 +1,9 @@
-//! Writes the changes of a group. If a leaf has few changes, they are stored as loose rows in sled. If it has
-//! many, the leaf is rewritten into new pages.
+//! Writes the changes of a group. If a key range (leaf) has few changes, they are stored individually in
+//! sled, as loose rows. If it has many, its rows are rewritten into new pages.
 //!
-//! A sled batch would block all readers in the process. So the changes are first all recorded in the group's
-//! head, and then applied one by one. sled recovers its writes in order, so after a crash, startup finds
-//! either none of the changes, or the record from which it can finish them (CO-2).
+//! A sled batch would block all readers in the process. So the changes are first all recorded in one sled
+//! entry (the group's head), and then applied one by one. sled recovers its writes in order, so after a
+//! crash, startup finds either none of the changes, or the entry from which it can finish them (CO-2).
 
 use std::collections::BTreeMap;
 use std::iter::Peekable;
@@ -21,14 +21,15 @@ use super::view::Changes;
 const PAGE_BYTES: usize = 8 << 10;
 /// A leaf smaller than this is merged with the next leaf when it is written.
 const PAGE_BYTES_MIN: usize = PAGE_BYTES / 8;
-/// Maximum number and total size of a leaf's loose rows. A leaf that exceeds either gets a new page, because
-/// sled writes each byte about five times.
+/// Maximum number and total size of the changed rows of one key range (leaf) that are stored individually in
+/// sled. A leaf that exceeds either limit gets a new page, because sled writes each byte about five times.
 const LOOSE_ROWS_MAX: usize = 16;
 const LOOSE_BYTES_MAX: usize = PAGE_BYTES / 4;
-/// A leaf also gets a new page if more than `1 / DELETED_SHARE` of its page's rows are deleted, because the
-/// page may consist of only a few large rows.
+/// A key range (leaf) is rewritten into a new page if more than `1 / DELETED_SHARE` of its page's rows are
+/// deleted, even if that is a small number, because the page may consist of only a few large rows.
 const DELETED_SHARE: usize = 4;
-/// Approximate number of times that sled writes each byte of a change, including the record in the head.
+/// Approximate number of times that sled writes each byte of a change, including the copy that is first
+/// recorded for crash recovery.
 const SLED_FACTOR: u64 = 6;
 
 type RowChange<'a> = (&'a [u8], Option<&'a [u8]>);
@@ -96,8 +97,8 @@ impl<'a> GroupWritePlan<'a> {
             own = take_within(&leaf.layout, rest);
         }
         let leaves = self.write_pages(&replaced[0].bounds.lower, &rows)?;
-        // Add the leaves from last to first, so that each new leaf takes over its keys from an old page that
-        // still serves all the remaining keys.
+        // Add the new key ranges (leaves) from last to first. Each then takes over only its own keys, while
+        // an old page still serves all lower keys.
         let add = |(lower, place): (&Vec<u8>, &PageLocation)| SledChange {
             key: stored.key(SledKeyKind::Leaf, lower),
             value: Some(place.to_bytes()),
@@ -145,7 +146,7 @@ impl<'a> GroupWritePlan<'a> {
         appender.add(&page.to_page(), page.count()).map_err(failed)
     }
 
-    /// Applies the planned changes. After a failure, the group must be checked again.
+    /// Applies the planned changes. After a failure, the group's stored rows must be verified again.
     pub(super) fn carry_out(self, applied: &AppliedRow) -> Result<(), StorageError> {
         let head = GroupHead { applied: applied.clone(), unfinished: self.changes };
         if !head.unfinished.is_empty() {
@@ -179,15 +180,16 @@ fn stays_loose(layout: &LeafLayout, changes: &[RowChange<'_>]) -> bool {
     loose.len() <= LOOSE_ROWS_MAX && bytes <= LOOSE_BYTES_MAX && !layout.page.is_some_and(frees_much)
 }
 
-/// A group's head record: its applied row, and the changes that must still be made for the stored rows to
-/// match it.
+/// A group's head record in sled: its applied log position, and the changes that must still be made for the
+/// stored rows to match that position.
 pub(super) struct GroupHead {
     applied: AppliedRow,
     unfinished: Vec<SledChange>,
 }
 
 impl GroupHead {
-    /// Reads a group's head. Returns `None` if the group has no valid head.
+    /// Reads a group's head record, which holds its applied log position and any unfinished changes. Returns
+    /// `None` if the group has no valid head record.
     pub(super) fn read(stored: &StoredGroup) -> Result<Option<GroupHead>, StorageError> {
         let bytes = stored.database.read(|tree| tree.get(stored.key(SledKeyKind::Head, &[])))?;
         Ok(bytes.and_then(|bytes| GroupHead::parse(&bytes)))

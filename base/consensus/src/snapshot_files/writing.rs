@@ -34,7 +34,8 @@ pub(crate) struct SnapshotWriter {
     destination: PathBuf,
     unwritten: Vec<u8>,
     row_bytes: u64,
-    /// The snapshot counts as freeing space as long as its rows total at most this many bytes.
+    /// The snapshot may use the reserved disk space as long as its rows total at most this many bytes,
+    /// because it then frees more space than it takes.
     freeing_bytes: u64,
 }
 
@@ -196,7 +197,8 @@ fn write(
             break meta.clone();
         }
     };
-    // Release the group's table now, because the group's changes cannot be written while it is held.
+    // Drop the snapshot's view of the group's rows now, because the group's newer changes cannot be written
+    // while that view exists.
     drop(taking);
     writer.end(&meta)?;
     let is_cancelled = cancelled.lock();

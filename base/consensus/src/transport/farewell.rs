@@ -13,9 +13,10 @@ use tokio_util::codec::FramedRead;
 
 use super::frames::{self, Frames};
 
-/// Maximum time between rejecting a stream and closing it.
+/// Maximum time to spend sending a rejected peer the reason, before its stream is closed.
 const FAREWELL_MAX: Duration = Duration::from_secs(1);
-/// Size limit for a farewell message, larger than any real one.
+/// Size limit for the message that tells a peer why its stream is closed (the farewell). The limit is larger
+/// than any real such message.
 const FAREWELL_BYTES_MAX: usize = 4 << 10;
 
 pub(super) const STOPPED: &str = "this store has stopped";

@@ -18,7 +18,8 @@ const HEAD_BYTES: usize = 8;
 pub(super) fn encode(message: &impl Message, to: &mut BytesMut) {
     let length = message.encoded_len();
     to.reserve(HEAD_BYTES + length);
-    // The fallback length exceeds the batch limit, so the receiver would reject the frame.
+    // If the length does not fit in a `u32`, write `u32::MAX`. That exceeds the batch size limit, so the
+    // receiver rejects the frame.
     to.put_u32_le(u32::try_from(length).unwrap_or(u32::MAX));
     let crc_at = to.len();
     to.put_u32_le(0);

@@ -24,9 +24,9 @@ use super::frames::{self, Frames};
 use super::stream::{BUDGET_UNITS, Intake};
 use crate::shared::SharedStoreState;
 
-/// Maximum time to wait for the greeting on a new stream.
+/// Maximum time to wait for the handshake message (greeting) on a new stream.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum size of a greeting, which is all that an unauthenticated peer may send.
+/// Maximum size of a handshake message (greeting), which is all that an unauthenticated peer may send.
 const GREETING_BYTES_MAX: usize = 1 << 10;
 /// Maximum number of rejections that are remembered so that each is logged only once.
 const REFUSED_MAX: usize = 64;
@@ -97,8 +97,8 @@ impl Streams for PeerPort {
     }
 }
 
-/// Reads and checks the greeting of a new stream. Returns the handler of the destination store and the id of
-/// the sending store, or `None` if the stream ended without a greeting.
+/// Reads and checks the handshake message (greeting) of a new stream. Returns the handler of the destination
+/// store and the id of the sending store, or `None` if the stream ended without a greeting.
 async fn greeted<'a>(
     stores: &'a BTreeMap<StoreId, PeerHandler>,
     greetings: &mut FramedRead<Socket, Frames<pb::PeerGreeting>>,
@@ -131,7 +131,7 @@ impl PeerHandler {
         PeerHandler { store: Arc::new(store) }
     }
 
-    /// Checks a greeting, and returns the sending store if it is valid.
+    /// Checks a peer's handshake message (greeting), and returns the sending store if the message is valid.
     fn admit(&self, greeting: &pb::PeerGreeting) -> Result<StoreId, StreamCloseReason> {
         let refusal = match self.check(greeting) {
             Ok(from) => {

@@ -30,7 +30,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// long. Heartbeats ensure that there is always data. With a shorter timeout, a peer that is stalled by its
 /// disk would lose the data that it has not read yet.
 const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(3);
-/// Time to wait for the peer's farewell message after a stream breaks.
+/// After a stream breaks, how long to wait for the message in which the peer gives its reason for closing it.
 const FAREWELL_WAIT: Duration = Duration::from_millis(100);
 /// Bounds of the backoff between attempts to open a stream. The backoff doubles after each attempt, and the
 /// actual delay is a random time below it.
@@ -134,7 +134,8 @@ impl PeerSender {
         Some((joined, address))
     }
 
-    /// Runs one stream from its greeting to its end, and returns why it ended.
+    /// Connects to the peer, sends the handshake and then the queued messages until the stream ends, and
+    /// returns why it ended.
     async fn exchange(&self, joined: ClusterCredentials, address: &str) -> String {
         let trust = Some(joined.secret.trust());
         let socket = match open_within(trust, &frames::MAGIC, SLOW_HOST_MAX, || connect(address)).await {
@@ -162,8 +163,8 @@ impl PeerSender {
         let mut farewell = pin!(read_farewell(reader));
         let error = tokio::select! {
             biased;
-            // Poll this branch first, so that the secret is not sent to a peer that is no longer allowed to
-            // see it (WI-11, WI-14).
+            // Poll this branch first, so that the cluster secret is not sent over an unencrypted connection
+            // once that is no longer allowed (WI-11, WI-14).
             why = joined.secret.trust().plain_ends(), if is_plain => return why.to_string(),
             farewell = &mut farewell => return match farewell {
                 Ok(Some(farewell)) => farewell,

@@ -1,4 +1,4 @@
-//! Reads the stream from one peer after its greeting has been checked.
+//! Reads the stream from one peer after its handshake (greeting) has been checked.
 
 use std::io;
 use std::sync::Arc;
@@ -67,7 +67,7 @@ impl Intake {
         replaced: &CancellationToken,
         stop: &CancellationToken,
     ) -> Result<(), StreamCloseReason> {
-        // Enlarge the buffer, which was kept small until the greeting had been checked.
+        // Enlarge the buffer, which was kept small until the peer had been authenticated.
         let mut buffer = BytesMut::with_capacity(READ_BYTES);
         buffer.extend_from_slice(batches.read_buffer());
         *batches.read_buffer_mut() = buffer;

@@ -1,16 +1,16 @@
-//! Errors from calling shuckle and from joining the cluster.
+//! Errors from calling the registry (shuckle) and from joining the cluster.
 
 use eggs_proto::{ClusterId, RegistryError, ServiceError, pb};
 
 use crate::channel::AddressError;
 
-/// A call to shuckle failed.
+/// A call to the registry (shuckle) failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum RegistryCallError {
-    /// Shuckle cannot be reached, or the connection broke.
+    /// The registry cannot be reached, or the connection broke.
     #[error("shuckle at {address} cannot be reached: {reason}")]
     Unreachable { address: String, reason: String },
-    /// Shuckle rejected the request.
+    /// The registry rejected the request.
     #[error("shuckle at {address} refused: {}", error.message)]
     Refused { address: String, error: pb::Error },
     /// The reply does not match the request.

@@ -1,4 +1,4 @@
-//! Heartbeats, with which a daemon registers with shuckle and then reports periodically.
+//! Heartbeats, with which a daemon registers with the registry (shuckle) and then reports periodically.
 
 use std::time::Duration;
 
@@ -14,14 +14,14 @@ use super::error::unexpected_reply;
 use super::retry::{EAGER, RETRY, ThrottledFailureLog, eager, jittered};
 use super::{Registry, RegistryCallError};
 
-/// How long a registration conflict is tolerated at startup. Shuckle rejects a store or disk that was
-/// restarted elsewhere for as long as it believes that the old instance is running.
+/// How long a registration conflict is tolerated at startup. The registry rejects a metadata store or disk
+/// that was restarted elsewhere for as long as it believes that the old instance is running.
 const CONFLICT_MAX: Duration = STALE_AFTER.saturating_add(Duration::from_secs(2));
 
 impl Registry {
     /// Registers with the contents of `report`. The first report is sent immediately and is retried quickly
-    /// until shuckle accepts it, at which point `registered` is called once. After that, a report is sent
-    /// every [`HEARTBEAT_INTERVAL`] until `stop` is cancelled.
+    /// until the registry accepts it, at which point `registered` is called once. After that, a report is
+    /// sent every [`HEARTBEAT_INTERVAL`] until `stop` is cancelled.
     ///
     /// # Errors
     /// Fails only on errors that retries cannot solve ([`RegistryCallError::is_fatal`]). A conflict with
@@ -51,7 +51,7 @@ impl Registry {
     }
 
     /// Like [`heartbeat`](Registry::heartbeat), but calls `answered` with each reply and each rejection from
-    /// shuckle. The callback returns true if the next report has changed and should be sent immediately.
+    /// the registry. The callback returns true if the next report has changed and should be sent immediately.
     ///
     /// # Errors
     /// Fails in the same cases as [`heartbeat`](Registry::heartbeat).
@@ -65,7 +65,8 @@ impl Registry {
         self.beat(report, registered, answered, &Notify::new(), stop).await
     }
 
-    /// Runs the heartbeat loop with both the `answered` callback and the `news` trigger.
+    /// Runs the heartbeat loop. Calls `answered` with each reply or rejection from the registry, and sends an
+    /// early heartbeat after each notification on `news`.
     ///
     /// # Errors
     /// Fails in the same cases as [`heartbeat`](Registry::heartbeat).
@@ -84,8 +85,8 @@ impl Registry {
             let began = Instant::now();
             // A report describes the current state, so build a new report after a failure.
             let op = report().await;
-            // A round can take up to ten seconds, because it waits for a slow replica while it asks the
-            // others.
+            // One attempt to reach the registry can take up to ten seconds, because it waits for a slow
+            // replica while it asks the others.
             let answer = tokio::select! {
                 answer = self.round(&op) => answer,
                 () = stop.cancelled() => return Ok(()),
@@ -103,8 +104,8 @@ impl Registry {
             if again && result.is_err() {
                 continue;
             }
-            // A store that is rejected as a copy of another store retries, but less often than after other
-            // errors.
+            // If the registry rejects this store as a duplicate of another store, retry, but less often than
+            // after other errors.
             let unhurried = result.as_ref().map_or_else(RegistryCallError::is_conflict, |_| true);
             match result {
                 Ok(_) => {
@@ -114,7 +115,7 @@ impl Registry {
                     }
                 }
                 // Errors are fatal only before the first registration. Later rejections, for example while
-                // shuckle is being replaced or upgraded, do not stop the daemon.
+                // the registry is being replaced or upgraded, do not stop the daemon.
                 Err(error)
                     if registered.is_some()
                         && error.is_fatal()
@@ -131,8 +132,8 @@ impl Registry {
                 // Subtract the time spent on this report, which can be long on a busy host and which the
                 // registry counts as time without a heartbeat.
                 None if unhurried => HEARTBEAT_INTERVAL.saturating_sub(began.elapsed()).max(EAGER),
-                // Retry soon. There is no leader, and the next leader will not yet know which daemons are
-                // running.
+                // Retry soon. The registry has no leader, and its next leader will not yet know which daemons
+                // are running.
                 None => jittered(EAGER),
             };
             tokio::select! {

@@ -17,28 +17,30 @@ use tokio::time::timeout;
 
 use super::Registry;
 
-/// Limits the number of admin requests in this process that are in progress or whose notes the registry has
-/// not stored yet. Further requests are rejected.
+/// Limits the number of admin requests in this process that are in progress or whose audit records the
+/// registry has not stored yet. Further requests are rejected.
 static UNRECORDED: Semaphore = Semaphore::const_new(1024);
-/// How long a reply is delayed while its notes are sent. Waiting keeps the notes in order, and lets them
-/// arrive while the directories of a purged tree still have paths.
+/// Maximum time that the reply to an admin request is delayed while its audit records are sent to the
+/// registry. Waiting keeps the records in order, and lets them arrive while the directories of a purged tree
+/// still have paths.
 const WAIT_MAX: Duration = Duration::from_secs(2);
-/// How long to keep trying to send a request's notes. After that, the change is recorded only in this
-/// service's own log.
+/// How long to keep trying to send a request's audit records to the registry. After that, the change is
+/// recorded only in this service's own log.
 const TRY_MAX: Duration = Duration::from_secs(3600);
 const NOTE: RequestLimits = RequestLimits { retry_for: TRY_MAX, timeout: TRY_MAX };
 
-/// Returns whether services record this caller's admin actions. Services cannot distinguish a person with the
-/// cluster secret from the janitor, or the users of an open cluster from each other, so those callers report
-/// their changes themselves.
+/// Returns whether services record this caller's admin actions in the audit log. Services cannot distinguish
+/// a person with the cluster secret from the janitor, or the users of a cluster without authentication from
+/// each other, so those callers report their changes themselves.
 pub fn is_recorded(caller: &Caller) -> bool {
     let is_admin = caller.may(Needs::ADMIN, false) || caller.has_grant(Role::Admin);
     is_admin && *caller != Caller::Anybody && !caller.is_daemon()
 }
 
 impl Registry {
-    /// Runs `request`, which yields a reply and notes about its changes, and sends the notes to the registry.
-    /// The request runs in its own task, so a caller cannot evade the audit log by disconnecting.
+    /// Runs `request`, which yields a reply and audit records (notes) of its changes, and sends the records
+    /// to the registry. The request runs in its own task, so a caller cannot evade the audit log by
+    /// disconnecting.
     ///
     /// # Errors
     /// Returns the reason why the caller should retry later.
@@ -74,7 +76,7 @@ impl Registry {
         replied.await.map_err(|_| "the daemon is stopping")
     }
 
-    /// Sends `notes` to the registry, and returns whether all of them were stored.
+    /// Sends audit records (`notes`) to the registry, and returns whether all of them were stored.
     fn send_notes(&self, notes: Vec<pb::NoteChange>) -> BoxFuture<'_, bool> {
         Box::pin(async move {
             let mut are_stored = true;

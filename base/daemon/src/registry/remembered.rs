@@ -40,8 +40,8 @@ fn with_file(given: &[String], path: &Path) -> Vec<String> {
     given.iter().cloned().chain(remembered.filter(|address| !given.contains(address))).collect()
 }
 
-/// Keeps the registries file up to date while `work` runs. Used by gateways and caches, whose systemd units
-/// cannot write their login file.
+/// Keeps the file of remembered registry addresses up to date while `work` runs. Used by gateways and caches,
+/// whose systemd units cannot write the addresses to their login file.
 pub async fn remembering<T, E, F>(map: impl Fn() -> F, work: impl Future<Output = T>) -> T
 where
     F: Future<Output = Result<pb::ClusterMapReply, E>>,
@@ -91,9 +91,9 @@ fn registries(map: &pb::ClusterMapReply) -> Vec<String> {
     stores.iter().take(ADDRESSES_MAX).map(|store| store.address.clone()).collect()
 }
 
-/// Replaces the registries file. All services on the host write it, each through its own temporary file. The
-/// file is not synced, because this thread must not block. After a power cut in the next few seconds, the
-/// configured addresses are still available.
+/// Replaces the file of remembered registry addresses. All services on the host write it, each through its
+/// own temporary file. The file is not synced, because this thread must not block. After a power cut in the
+/// next few seconds, the configured addresses are still available.
 fn write(path: &Path, addresses: &[String]) -> io::Result<()> {
     let text = addresses.join("\n") + "\n";
     if std::fs::read_to_string(path).is_ok_and(|old| old == text) {

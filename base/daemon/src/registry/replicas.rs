@@ -1,4 +1,4 @@
-//! Tracks the known replicas of shuckle, and tries them until the leader replies.
+//! Tracks the known replicas of the registry (shuckle), and tries them until the leader replies.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,16 +25,17 @@ use crate::secret::Secret;
 
 /// How long to wait for one replica before the request is also sent to the other replicas.
 const HEDGE_AFTER: Duration = Duration::from_secs(1);
-/// The hedge delay of requests for which the registry reads from shards.
+/// How long to wait for one replica before also asking the others, for slow requests that make the registry
+/// read from shards.
 const LONG_HEDGE_AFTER: Duration = Duration::from_secs(2);
 /// Timeout of [`greet`]. It is short because callers wait for all of their peers, so a frozen peer must not
 /// hold them up for long.
 const GREET_TIMEOUT: Duration = Duration::from_secs(1);
-/// Maximum number of cached connections. A cluster has at most five shuckle replicas, plus one or two while
+/// Maximum number of cached connections. A cluster has at most five registry replicas, plus one or two while
 /// replicas are being replaced.
 const CLIENTS_MAX: usize = 32;
 
-/// The known replicas of shuckle.
+/// The known replicas of the registry (shuckle).
 #[derive(Debug)]
 pub(super) struct ShuckleReplicas {
     /// The addresses from the settings and from earlier runs. Never empty and never changed.
@@ -44,8 +45,8 @@ pub(super) struct ShuckleReplicas {
     expected: Option<ClusterId>,
     asker: Asker,
     patience: AdaptiveHedging,
-    /// The timing state for long requests. It is separate because their duration does not show how busy the
-    /// registry is.
+    /// Decides when a slow kind of request is also sent to other replicas. Such requests are timed
+    /// separately, because their duration does not show how busy the registry is.
     long_patience: AdaptiveHedging,
     clients: Mutex<BTreeMap<String, RegistryServiceClient<Channel>>>,
 }
@@ -140,8 +141,8 @@ impl ShuckleReplicas {
         }
     }
 
-    /// Builds the message for an `Unauthorized` error, because shuckle does not report whether the secret was
-    /// wrong or missing.
+    /// Builds the message for an `Unauthorized` error, because the registry does not report whether the
+    /// secret was wrong or missing.
     fn about_secret(&self) -> String {
         match &self.secret {
             None => "a cluster secret is required: --secret-file".to_owned(),
@@ -161,7 +162,8 @@ impl ShuckleReplicas {
             Err(error) => return Outcome::Gone(error.to_string()),
         };
         let needs_secret = op.needs().secret;
-        // An attempt that outlasts the request is dropped, so record a timeout now. A reply overrides it.
+        // Record a timeout for this replica in advance, because the attempt is simply dropped if the whole
+        // request times out first. A reply replaces the recorded timeout.
         failures.note(timed_out(&address, SLOW_HOST_MAX));
         let reply = call(&address, client, header, op).await;
         let header = reply.as_ref().ok().and_then(|reply| reply.header);
@@ -175,7 +177,7 @@ impl ShuckleReplicas {
                     secret.gate().learn_level(level_in(&answer));
                 }
                 // A registry of another cluster, reached through a mistyped address, must not make this
-                // process treat its own cluster as closed.
+                // process believe that its own cluster requires authentication.
                 let is_ours = self.expected.is_some() || needs_secret;
                 if let (Some(secret), Some(access), true) = (&self.secret, access_in(&answer), is_ours) {
                     secret.gate().learn(access);
@@ -193,7 +195,7 @@ impl ShuckleReplicas {
         refusal.map(|()| Err(error)).by(header)
     }
 
-    /// Returns whether `answer` is a greeting from another cluster's registry.
+    /// Returns whether `answer` is a `Hello` reply from another cluster's registry.
     fn is_foreign(&self, answer: &Answer) -> bool {
         let Answer::Hello(hello) = answer else { return false };
         let theirs = ClusterId::from_bytes(&hello.cluster_id);
@@ -262,7 +264,8 @@ impl ReplicaFailures {
         let accepted = count(RegistryError::NotLeader) + count(RegistryError::Busy);
         let is_accepted = accepted >= count(RegistryError::Unauthorized);
         let rank = |error: &&RegistryCallError| match error.refusal() {
-            // The unreachable replicas would reject the secret too.
+            // If the majority rejected the secret, report that error first, because the unreachable replicas
+            // would reject the secret too.
             Some(RegistryError::Unauthorized) if !is_accepted => 0,
             // A fatal error from a single replica ranks last, so that it does not stop a daemon that is
             // waiting for the other replicas.
@@ -276,10 +279,10 @@ impl ReplicaFailures {
     }
 }
 
-/// Sends a greeting to one shuckle replica, whether or not it is the leader.
+/// Sends a `Hello` request to one registry replica, whether or not it is the leader.
 ///
 /// # Errors
-/// Fails if the replica does not reply within a second, or rejects the greeting.
+/// Fails if the replica does not reply within a second, or rejects the request.
 pub fn greet(address: &str, channel: Channel) -> BoxFuture<'_, Result<pb::HelloReply, RegistryCallError>> {
     Box::pin(async move {
         let header = pb::RequestHeader { version: PROTOCOL_VERSION, ..pb::RequestHeader::default() };
@@ -304,7 +307,8 @@ async fn call(
     let request = pb::RegistryRequest { header: Some(header), op: Some(op) };
     let reply = client.call(request).await.map_err(|status| match status.code() {
         tonic::Code::Unimplemented => unexpected_reply(address, "it is not a shuckle service"),
-        // A closed cluster replies `Unauthenticated` to a process that presents no pass.
+        // A cluster that requires authentication replies `Unauthenticated` to a process that presents no
+        // access token (pass).
         code if code == tonic::Code::Unauthenticated || has_other_secret(&status) => {
             let error = pb::Error { message: reason(&status), ..RegistryError::Unauthorized.bare() };
             RegistryCallError::Refused { address: address.to_owned(), error }
@@ -332,7 +336,7 @@ fn level_in(answer: &Answer) -> u32 {
 }
 
 /// Returns the access state in `answer`, if any. Registries of earlier versions send none, because their
-/// cluster is open.
+/// clusters never require authentication.
 fn access_in(answer: &Answer) -> Option<&pb::Access> {
     match answer {
         Answer::Hello(hello) => hello.access.as_ref(),

@@ -1,4 +1,5 @@
-//! Retry intervals for requests to shuckle, and rate-limited logging while shuckle is unreachable.
+//! Retry intervals for requests to the registry (shuckle), and rate-limited logging while the registry is
+//! unreachable.
 
 use std::time::Duration;
 
@@ -8,18 +9,18 @@ use super::RegistryCallError;
 
 /// The pause between attempts until the first success.
 pub(super) const RETRY: Duration = Duration::from_millis(50);
-/// The pause between requests for a map that has just changed.
+/// The pause between polls of the cluster map when the map has just changed.
 pub(super) const EAGER: Duration = Duration::from_millis(100);
 /// Minimum pause between requests, used when a daemon has just started.
 const EAGER_MIN: Duration = Duration::from_millis(10);
 /// How long failures go unlogged, since daemons start in any order and an election takes a while.
 const LOG_GRACE_PERIOD: Duration = Duration::from_secs(3);
-/// Interval between log messages while shuckle remains unreachable.
+/// Interval between log messages while the registry remains unreachable.
 const COMPLAIN_EVERY: Duration = Duration::from_secs(10);
 
-/// Returns the pause after a change, for a daemon that has been sending requests for `age`. Startup is a
-/// chain of steps that each wait for this pause, so it is initially shorter than [`EAGER`]. That costs about
-/// a dozen extra requests per start.
+/// Returns the pause before the next request to the registry after the cluster has changed, for a daemon that
+/// has been sending requests for `age`. Startup is a chain of steps that each wait for this pause, so the
+/// pause is initially shorter than [`EAGER`]. That costs about a dozen extra requests per start.
 pub(super) fn eager(age: Duration) -> Duration {
     (age / 4).clamp(EAGER_MIN, EAGER)
 }

@@ -14,14 +14,14 @@ use tokio::time::{Sleep, sleep};
 
 use super::connections::Guest;
 
-/// Maximum size of an unauthenticated request. A greeting, a login and an invitation are each under 1 KiB.
-/// However, 0.1.0 programs that send the cluster secret inside a message also look unauthenticated to the
-/// port, and their messages may list many disks.
+/// Maximum size of an unauthenticated request. The requests to greet the registry, to log in and to use an
+/// invitation are each under 1 KiB. However, 0.1.0 programs that send the cluster secret inside a message
+/// also look unauthenticated to the port, and their messages may list many disks.
 const STRANGER_BYTES_MAX: usize = 16 << 10;
 /// Time within which the whole body of an unauthenticated request must arrive.
 const STRANGER_TIME_MAX: Duration = Duration::from_secs(10);
-/// Response chunks shorter than this, such as most shard replies, are not counted, because the stream that
-/// carries them uses more memory than they do.
+/// Response chunks shorter than this, such as most shard replies, are not charged to the connection's unread
+/// bytes, because the stream that carries them uses more memory than they do.
 const COUNTED_BYTES_MIN: usize = 1 << 10;
 
 /// The body of an unauthenticated request, which fails if it is too long or arrives too slowly.

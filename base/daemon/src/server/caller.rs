@@ -57,13 +57,14 @@ use crate::secret::Secret;
 const PUBLIC_PAGES: [&str; 3] = ["/healthz", "/readyz", "/metrics"];
 /// Path prefix of share links. The rest of the path is a secret, so it is never logged.
 pub const SHARE_LINKS: &str = "/s/";
-/// Prefix of the names of all gRPC services, with which their paths begin.
+/// Common prefix of all gRPC service names, and therefore of all gRPC request paths.
 const PACKAGE: &str = "eggs.";
-/// Path suffixes of the methods that open a call stream.
+/// Path suffixes of the gRPC methods that open a call stream, which multiplexes many requests.
 const OPENS_CALLS: [&str; 2] = ["Calls/Open", "Calls/OpenWrites"];
 /// Maximum number of unauthenticated requests in flight on one connection.
 const STRANGER_REQUESTS_MAX: usize = 8;
-/// The error that a closed cluster returns for a plain-text request from another host.
+/// The error that a cluster which requires authentication (a closed cluster) returns for a plain-text request
+/// from another host.
 pub const MUST_ENCRYPT: &str = "this cluster is closed: other hosts must encrypt their connections";
 const NO_PAGES: &str =
     "this cluster is closed: `eggsctl dashboard` prints a link that logs a browser in over https";
@@ -106,7 +107,7 @@ struct StrangerPermit {
 pub(super) struct ConnectionOrigin {
     /// The local and the remote address, or `None` if the connection had already closed.
     pub ends: Option<(SocketAddr, SocketAddr)>,
-    /// Whether both ends are on this host.
+    /// Whether both ends of the connection are on this host.
     pub is_local: bool,
     /// Whether other hosts can read the traffic, because it leaves this host unencrypted.
     pub is_exposed: bool,
@@ -123,14 +124,15 @@ pub(super) struct HttpConnection {
     guest: Arc<Guest>,
     /// Limits the number of concurrent unauthenticated requests.
     permits: Arc<Semaphore>,
-    /// Set once another host has sent a plain-text request, so that the gate counts this connection.
+    /// Set once another host has sent a plain-text request, so that this connection is included in the gate's
+    /// count of plain-text connections.
     plain: OnceLock<Arc<()>>,
-    /// The identity of the other end. Set once a request without a pass has needed it and the kernel has
-    /// answered.
+    /// The cached identity of the connection's peer. Set once a request without an access token (pass) has
+    /// needed the identity, and the kernel has reported the peer's user.
     peer: OnceLock<PeerIdentity>,
-    /// The last valid pass that was presented on this connection.
+    /// The last valid access token (pass) that was presented on this connection.
     shown: Mutex<Option<VerifiedPass>>,
-    /// Limits the number of call streams.
+    /// Limits the number of call streams (gRPC streams that multiplex requests) on this connection.
     places: Arc<Semaphore>,
     stop: CancellationToken,
 }
@@ -138,8 +140,8 @@ pub(super) struct HttpConnection {
 #[derive(Debug, Clone)]
 struct PeerIdentity {
     caller: Caller,
-    /// Whether the peer may be the daemon's own user: it is on this host, but this process is not allowed to
-    /// ask the kernel for its user.
+    /// Whether the peer may be run by the same user as this daemon: the peer is on this host, but this
+    /// process is not allowed to ask the kernel which user runs it.
     may_be_ours: bool,
 }
 
@@ -175,8 +177,8 @@ where
             request.extensions_mut().insert(SenderAddress(other.ip().to_canonical()));
         }
         let is_stranger = request.extensions().get::<StrangerPermit>().is_some();
-        // Responses of block services are not counted, because those services limit their own memory use
-        // (BL-9).
+        // Responses of block services are not charged to the connection's unread bytes, because those
+        // services limit their own memory use (BL-9).
         let guest = (service_of(&request) != BLOCKS).then(|| Arc::clone(&self.guest));
         let request = request.map(Body::new);
         let request = if is_stranger { request.map(of_stranger) } else { request };
@@ -314,10 +316,10 @@ impl HttpConnection {
         None
     }
 
-    /// Returns whether a stranger may send this request. The registry checks the requests of strangers
-    /// itself. The dashboard is also available to people on a host whose daemons are not allowed to ask the
-    /// kernel for local users. A program that uses an unrecognized name for this host (`is_misnamed`) can
-    /// still get a pass for its login.
+    /// Returns whether an unauthenticated client (stranger) may send this request. Requests to the registry
+    /// are allowed, because the registry checks them itself. This lets a program that uses an unrecognized
+    /// name for this host (`is_misnamed`) still get an access token for its login. The dashboard is also
+    /// available to people on a host whose daemons are not allowed to ask the kernel for local users.
     fn is_for_strangers<B>(&self, request: &Request<B>, is_misnamed: bool) -> bool {
         let service = service_of(request);
         if service.starts_with(PACKAGE) {
@@ -330,14 +332,15 @@ impl HttpConnection {
             || request.method() == Method::GET && !is_misnamed && !has_shown && self.peer().may_be_ours
     }
 
-    /// Returns the port's pages, unless the request is for a gRPC service or comes from another site.
+    /// Returns the port's web pages, unless the request is for a gRPC service or was sent by a page of
+    /// another website.
     fn pages_for<B>(&self, request: &Request<B>) -> Option<&dyn Pages> {
         let is_for_pages =
             |_: &&dyn Pages| !service_of(request).starts_with(PACKAGE) && !is_of_other_site(request);
         self.pages.as_deref().filter(is_for_pages)
     }
 
-    /// Returns the caller that a pass identifies, or `None` if the pass is invalid.
+    /// Returns the caller that an access token (pass) identifies, or `None` if the token is invalid.
     fn by_pass(&self, gate: &Gate, text: &[u8]) -> Option<Caller> {
         let mut last = self.shown.lock();
         if let Some(shown) = last.as_ref().filter(|shown| *shown.text == *text) {
@@ -382,7 +385,7 @@ impl HttpConnection {
     }
 }
 
-/// Returns the unverified pass in a request's headers.
+/// Returns the access token (pass) in a request's headers, without verifying it.
 pub fn shown_pass(headers: &HeaderMap) -> Option<&[u8]> {
     headers.get(AUTHORIZATION)?.as_bytes().strip_prefix(b"Bearer ")
 }
@@ -406,8 +409,8 @@ fn is_forwarded<B>(request: &Request<B>) -> bool {
     request.headers().keys().any(|name| is_mark(name.as_str()))
 }
 
-/// Returns whether the `ConnectionOrigin` header shows that a page of another site sent the request. Only
-/// browsers send that header.
+/// Returns whether the `Origin` header shows that a page of another website sent the request. Only browsers
+/// send that header.
 pub fn is_of_other_site<B>(request: &Request<B>) -> bool {
     let Some(origin) = request.headers().get(ORIGIN) else { return false };
     let site = origin.to_str().ok().and_then(|origin| origin.split_once("://"));
@@ -417,8 +420,8 @@ pub fn is_of_other_site<B>(request: &Request<B>) -> bool {
     }
 }
 
-/// Returns whether a request addresses this host by a name that no other site can claim. A request without a
-/// host name is accepted, because every browser sends one.
+/// Returns whether a request addresses this host by a name that no other website can point at it through DNS
+/// rebinding. A request without a host name is accepted, because browsers always send one.
 pub fn is_asked_here<B>(request: &Request<B>, advertised: &str) -> bool {
     let Some(requested_authority) = requested_authority(request) else { return true };
     let Ok(requested_authority) = requested_authority.parse::<Authority>() else { return false };

@@ -15,8 +15,8 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
-/// Maximum number of call streams on one connection. Their replies do not count as unread while they are
-/// queued behind each other (WI-4).
+/// Maximum number of call streams on one connection. Replies that are queued within a call stream do not
+/// count towards the limit on unread responses (WI-4).
 pub(super) const CALL_STREAMS_MAX: usize = 4;
 
 /// The stream of replies that a call stream sends.

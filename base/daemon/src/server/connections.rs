@@ -71,7 +71,8 @@ impl Connections {
         Arc::new(Connections { limits, unread: AtomicUsize::new(0), open: Mutex::default() })
     }
 
-    /// Registers a new connection. Unauthenticated connections are evicted only if the cluster is closed.
+    /// Registers a new connection. An older unauthenticated connection may be evicted, but only if the
+    /// cluster requires authentication (`is_closed`).
     pub(super) fn enter(self: &Arc<Self>, is_closed: bool) -> Arc<Guest> {
         let state = Arc::<TrackedConnection>::default();
         let mut open = self.open.lock();
@@ -94,8 +95,8 @@ impl Connections {
     fn end_slowest(&self) {
         let open = self.open.lock();
         let slowest = open.all.values().max_by_key(|state| state.unread.load(Ordering::Relaxed));
-        // If that connection is already closing, its memory will be freed shortly, so no other connection
-        // needs to be closed.
+        // If the connection with the most unread bytes is already closing, its memory will be freed shortly,
+        // so no other connection needs to be closed.
         if let Some(slowest) = slowest.filter(|state| !state.end.is_cancelled()) {
             let bytes = slowest.unread.load(Ordering::Relaxed);
             tracing::warn!(bytes, "closed the connection with the most unread replies");

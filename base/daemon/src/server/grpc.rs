@@ -2,7 +2,7 @@
 //!
 //! Any page can make a browser send a POST with an arbitrary body to a loopback port, and tonic would treat
 //! that as a call. However, browsers use HTTP/2 only inside TLS, send gRPC's content type only if the server
-//! allows it, and name the page in `ConnectionOrigin`. This module checks all three.
+//! allows it, and name the page in the `Origin` header. This module checks all three.
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -39,8 +39,8 @@ pub(super) fn is_grpc<B>(request: &axum::http::Request<B>) -> bool {
     matches!(rest, Some([] | [b'+' | b';', ..]))
 }
 
-/// Returns an error response if the request did not come from a gRPC client. Any `ConnectionOrigin` header is
-/// rejected, since the dashboard makes no gRPC calls.
+/// Returns an error response if the request did not come from a gRPC client. Any request with an `Origin`
+/// header is rejected, since the dashboard makes no gRPC calls.
 fn refusal(request: &Request) -> Option<Response> {
     let (code, why) = if request.headers().contains_key(ORIGIN) {
         (StatusCode::FORBIDDEN, "web pages may not make gRPC calls")

@@ -1,4 +1,5 @@
-//! The interface between a port and the dashboard, whose visitors present a cookie instead of a pass.
+//! The interface between a server port and the dashboard, whose visitors authenticate with a cookie instead
+//! of an access token (pass).
 
 use std::fmt;
 use std::sync::Arc;
@@ -15,7 +16,7 @@ pub trait Pages: fmt::Debug + Send + Sync + 'static {
     /// share link.
     fn is_public(&self, path: &str) -> bool;
 
-    /// Returns the user that a request's cookie identifies, or a stranger if the cookie is invalid. Returns
-    /// `None` if the request has no cookie.
+    /// Returns the user that a request's cookie identifies, or an unauthenticated caller (stranger) if the
+    /// cookie is invalid. Returns `None` if the request has no cookie.
     fn visitor(&self, headers: &HeaderMap) -> Option<Caller>;
 }

@@ -28,8 +28,8 @@ use crate::secret::Secret;
 
 /// The first byte of a TLS hello. No HTTP request begins with this byte.
 const TLS_HANDSHAKE: u8 = 0x16;
-/// Initial pause before peeking again for the rest of the magic, doubled after each attempt. The first packet
-/// nearly always contains the whole magic.
+/// Initial pause before peeking at a new connection again for the rest of the protocol's magic bytes. The
+/// pause doubles after each attempt. The first packet nearly always contains all the magic bytes.
 const MAGIC_PAUSE: Duration = Duration::from_millis(5);
 
 /// The identity of a port as a member of a cluster.
@@ -71,7 +71,8 @@ impl ServerPort {
         }
     }
 
-    /// Returns whether the cluster is closed, or `None` if the port belongs to no cluster.
+    /// Returns whether the cluster requires authentication (is closed), or `None` if the port belongs to no
+    /// cluster.
     pub(super) fn is_closed(&self) -> Option<bool> {
         self.member.as_ref().map(|member| member.secret.gate().is_closed())
     }
@@ -90,8 +91,8 @@ impl ServerPort {
         self.serve_from(is_local, stream, stop).await;
     }
 
-    /// Serves an in-process connection until the client disconnects or `stop` is cancelled. Without a pass,
-    /// the client is a stranger like any other.
+    /// Serves an in-process connection until the client disconnects or `stop` is cancelled. A client without
+    /// an access token (pass) counts as unauthenticated, even though it is in the same process.
     pub(super) async fn serve_inside(self: Arc<Self>, mut calls: in_process::Calls, stop: CancellationToken) {
         let origin = ConnectionOrigin { ends: None, is_local: true, is_exposed: false };
         let connection = HttpConnection::new(
@@ -139,7 +140,8 @@ impl ServerPort {
         if exposed.is_some() {
             metrics::counter!("eggs_connections_plain_total").increment(1);
         }
-        // A closed cluster still has public pages, so it accepts new plain-text HTTP connections.
+        // A cluster that requires authentication (a closed cluster) still serves public pages, so it accepts
+        // new plain-text HTTP connections.
         let ends = exposed.filter(|trust| !trust.is_closed() || protocol != Protocol::Http);
         let closed = async {
             match ends {

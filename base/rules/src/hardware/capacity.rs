@@ -39,7 +39,8 @@ impl Storable {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RequiredPlacements {
     pub drives: BTreeSet<u64>,
-    /// For each such failure domain, one of its disks and the number of blocks that the domain should get.
+    /// For each failure domain that the stripe must use, one of its disks and the number of blocks that the
+    /// domain should get.
     pub domains: Vec<(u64, usize)>,
 }
 
@@ -67,8 +68,9 @@ impl Hardware {
         })
     }
 
-    /// Computes the free space for an exact layout. Such a layout only needs one disk per block, and runs out
-    /// of space when its shortest column is full.
+    /// Computes the free space for an explicitly configured layout, which only needs one disk per block. The
+    /// disks are divided into one group (column) per block, and space runs out when the smallest group is
+    /// full.
     fn storable_as(&self, layout: pb::SpanLayout, size: u32) -> Storable {
         let disks = || usable(&self.disks, DiskPool::Class(layout.storage_class));
         let needed = layout.blocks();
@@ -88,8 +90,8 @@ impl Hardware {
         Storable { bytes: bytes(AVAILABLE), capacity_bytes: bytes(CAPACITY), layout: next }
     }
 
-    /// Returns the required placements for a stripe of `blocks` blocks, of which one failure domain may hold
-    /// `per_domain`.
+    /// Returns the drives and failure domains that the next stripe must use, so that no capacity is left
+    /// unusable. The stripe has `blocks` blocks, of which one failure domain may hold `per_domain`.
     pub fn required_placements(
         &self,
         pool: DiskPool,
@@ -140,8 +142,8 @@ pub(super) fn drive_space(drive: &[DiskModel], pool: DiskPool, measure: Measure)
     usable(drive, pool).map(measure).fold(0, u64::saturating_add)
 }
 
-/// Distributes the given capacities over `count` columns as evenly as possible. Returns the column sizes, longest
-/// first.
+/// Distributes the given capacities as evenly as possible over `count` groups (columns), one for each block
+/// of a stripe. Returns the groups' sizes, largest first.
 fn fold(mut rooms: Vec<u64>, count: usize) -> Vec<u64> {
     rooms.sort_unstable_by(|a, b| b.cmp(a));
     let mut left = rooms.iter().copied().fold(0, u64::saturating_add);

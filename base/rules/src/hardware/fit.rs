@@ -1,5 +1,5 @@
-//! Chooses the layout of a fitted span. The parity depends on the drives that are alive, and the width on the
-//! drives that have free space (SH-32).
+//! Chooses the layout of a span whose policy does not set one (a fitted span). The parity depends on the
+//! drives that are alive, and the stripe width on the drives that have free space (SH-32).
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ pub struct FitRequest<'a> {
     pub fitting: pb::Fitting,
     /// Disks to treat as full.
     pub avoid: &'a [u64],
-    /// Whether disks that have only their reserve left are also treated as full.
+    /// Whether disks whose only free space is their reserve are treated as full.
     pub keeps_reserve: bool,
     /// Whether to skip slow drives, provided that this narrows the stripe by at most one block and does not
     /// turn it into a mirror.
@@ -36,7 +36,8 @@ impl FitRequest<'_> {
     }
 
     fn is_small(&self) -> bool {
-        // A refit keeps the striped layout that it has chosen for a span from another storage class.
+        // When a span from another storage class is re-encoded (refitted), keep the striped layout that was
+        // already chosen for it.
         let most = if self.fitting.data_min > 1 {
             DEFAULT_MIRROR_BYTES
         } else {
@@ -63,7 +64,7 @@ pub struct Fitted {
     pub spares_slow: bool,
 }
 
-/// Why no layout fits.
+/// The reason why no layout can be chosen for a span.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LayoutShortage {
     /// Too few drives accept blocks, regardless of their free space.
@@ -163,12 +164,14 @@ impl Hardware {
         }
         let classes = if request.storage_class == FLASH { [FLASH, HDD] } else { [HDD, FLASH] };
         let mut apart = classes.into_iter().filter_map(|class| in_pool(DiskPool::Class(class), class));
-        // Stay within one storage class only if that does not turn a stripe into a mirror.
+        // Confine the span to one storage class only if that does not turn a striped layout into a mirrored
+        // one.
         Some(apart.find(|apart| apart.layout.data >= anywhere.layout.data.min(2)).unwrap_or(anywhere))
     }
 
-    /// Returns the maximum number of data blocks in this pool. A span that is written while a failure domain
-    /// is offline must be narrow enough to be spread out when the domain returns.
+    /// Returns the maximum number of data blocks per stripe in this pool. A span that is written while a
+    /// failure domain is offline must have few enough blocks to be spread over the domains when that domain
+    /// returns.
     pub(super) fn data_max(&self, pool: DiskPool, parity: u32) -> u32 {
         let whole = FaultTolerance { parity, ..self.goal(pool) };
         let places = self.places(pool, whole.per_domain(), &|_| true) as u32;

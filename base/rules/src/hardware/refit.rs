@@ -1,5 +1,5 @@
-//! Decides when a fitted span should be re-encoded (JA-17). The janitor does the re-encoding and the registry
-//! waits for it, so both use this module.
+//! Decides when a span with an automatically chosen (fitted) layout should be re-encoded (JA-17). The janitor
+//! does the re-encoding and the registry waits for it, so both use this module.
 
 use eggs_proto::pb;
 
@@ -13,17 +13,18 @@ impl DiskPool {
 }
 
 impl Hardware {
-    /// Returns whether spans of this shape are fitted and survive fewer failures than they should.
+    /// Returns whether spans of this shape have an automatically chosen (fitted) layout and survive fewer
+    /// failures than they should.
     pub fn is_weak(&self, shape: &pb::Shape) -> bool {
         shape.is_fitted() && !self.goal(DiskPool::of_shape(shape)).is_met_by(shape)
     }
 
-    /// Returns a layout in which a fitted span of `size` bytes survives more failures, if there is currently
-    /// free space for one.
+    /// Returns a layout that survives more failures than `shape`, for a span of `size` bytes whose layout is
+    /// chosen automatically. Returns `None` unless there is currently free space for such a layout.
     pub fn stronger(&self, shape: &pb::Shape, size: u32, parity_min: u32) -> Option<Fitted> {
         let fitted = self.at_least_as_strong(shape, size, parity_min)?;
-        // Without a stored target, an offline drive may have been replaced, so it does not justify
-        // re-encoding everything.
+        // If no redundancy target is stored, count only the live drives. An offline drive may have been
+        // replaced, so its presence does not justify re-encoding every span.
         let wanted = if self.targets.is_empty() {
             self.losses.unwrap_or(default_losses(self.drives_alive(DiskPool::of_shape(shape))))
         } else {
@@ -34,22 +35,24 @@ impl Hardware {
         (!worthwhile.is_met_by(shape)).then_some(fitted)
     }
 
-    /// Returns a layout in which a fitted span survives as many failures but uses less space.
+    /// Returns a layout that survives as many failures as `shape` but uses less space, for a span whose
+    /// layout is chosen automatically.
     pub fn wider(&self, shape: &pb::Shape, size: u32, parity_min: u32) -> Option<Fitted> {
         let fitted = self.at_least_as_strong(shape, size, parity_min)?;
         let is_as_safe = fitted.protection.survives_domain || shape.spare_domains() == 0;
         (is_as_safe && fitted.layout.data > shape.data).then_some(fitted)
     }
 
-    /// Returns a layout with fewer blocks, for a fitted span that has no spare drive to rebuild a block on.
-    /// The parity is lowered only if an admin has left too few drives for it. Drives that are offline,
-    /// written off or full do not lower the parity.
+    /// Returns a layout with fewer blocks, for a span with an automatically chosen layout that has no spare
+    /// drive to rebuild a block on. The parity is lowered only if an admin has left too few drives for the
+    /// current parity. Drives that are offline, written off or full do not lower the parity.
     pub fn narrower(&self, shape: &pb::Shape, size: u32, parity_min: u32) -> Option<Fitted> {
         let drives = self.drives(DiskPool::of_shape(shape));
         let in_stripe = drives.saturating_sub(2).max(default_losses(drives));
         let kept = in_stripe.max(self.goal(DiskPool::of_shape(shape)).parity).min(shape.parity);
         let fitting = shape.is_fitted().then(|| pb::Fitting::new(shape.fit(), kept.max(parity_min)))?;
-        // A narrower stripe uses more space, so leave the reserve for writers.
+        // A narrower stripe uses more space, so do not let it use the disks' reserved space, which is left
+        // for writers.
         self.fit(&FitRequest { keeps_reserve: true, ..FitRequest::new(size, shape.storage_class, fitting) })
             .ok()
     }

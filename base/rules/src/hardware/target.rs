@@ -30,8 +30,8 @@ impl DiskPool {
 }
 
 impl Hardware {
-    /// Returns the number of drive losses that fitted spans should survive. There may be too few drives to
-    /// achieve this.
+    /// Returns the number of drive losses that spans with automatically chosen layouts should survive. There
+    /// may be too few drives to achieve this.
     pub fn wanted_losses(&self, pool: DiskPool) -> u32 {
         self.losses.unwrap_or_else(|| self.target(pool).losses)
     }
@@ -46,19 +46,20 @@ impl Hardware {
         pb::PoolTarget { storage_class: pool.number(), losses, former_losses: losses, ignores_domains: false }
     }
 
-    /// Returns the pools that have a disk or a stored target.
+    /// Returns the disk pools that have a disk or a stored redundancy target.
     fn pools(&self) -> BTreeSet<DiskPool> {
         let classes = self.disks.iter().map(|disk| disk.storage_class);
         let numbers = classes.chain(self.targets.iter().map(|target| target.storage_class));
         numbers.filter(|&number| number != 0).map(DiskPool::Class).chain([DiskPool::Mixed]).collect()
     }
 
-    /// Returns the targets that a new cluster with these drives would get.
+    /// Returns the redundancy targets that a new cluster with these drives would get.
     pub fn default_targets(&self) -> Vec<pb::PoolTarget> {
         self.pools().into_iter().map(|pool| self.default_target(pool)).collect()
     }
 
-    /// Returns the targets after an admin has drained or removed drives, or has put them back into use.
+    /// Returns the pools' redundancy targets after an admin has drained or removed drives, or has put them
+    /// back into use.
     pub fn targets_after_change(&self, before: &Hardware) -> Vec<pb::PoolTarget> {
         let target = |pool| {
             let old = before.target(pool);
@@ -73,8 +74,8 @@ impl Hardware {
         (&self.pools() | &before.pools()).into_iter().map(target).collect()
     }
 
-    /// Returns the targets after the disks in `added` have joined the cluster. Drives count by their size,
-    /// even if they are offline.
+    /// Returns the pools' redundancy targets after the disks in `added` have joined the cluster. Each drive
+    /// contributes its full size, even if it is offline.
     pub fn targets_after_adding(&self, added: &BTreeSet<u64>) -> Vec<pb::PoolTarget> {
         let mut after = self.clone();
         after.disks.iter_mut().for_each(|disk| disk.is_alive = true);
@@ -104,8 +105,8 @@ impl Hardware {
         let former = old.former_losses.min(allowed).max(kept);
         let choices = [target(former, false), target(former, least.ignores_domains), target(kept, false)];
         let chosen = choices.into_iter().find(is_free).unwrap_or(least);
-        // A former target that these drives allow, but that cost too much space, must not be restored
-        // automatically later.
+        // If the drives allow the former redundancy target but it was rejected for costing too much space,
+        // forget that target, so that it is not restored automatically later.
         let is_declined = had > 1 && chosen.losses < former;
         let former_losses = if is_declined { chosen.losses } else { old.former_losses.max(chosen.losses) };
         pb::PoolTarget { former_losses, ..chosen }
@@ -121,7 +122,8 @@ impl Hardware {
         others.into_iter().map(size).any(|other| own.min(other) * 100 >= own.max(other) * SIMILAR_PERCENT)
     }
 
-    /// Returns how many bytes of large files the empty drives would hold with this target.
+    /// Returns how many bytes of large files the drives could store with this redundancy target if they were
+    /// empty.
     fn capacity(&self, pool: DiskPool, target: pb::PoolTarget) -> u64 {
         let hardware = Hardware { targets: vec![target], ..self.clone() };
         hardware.data_bytes(pool, hardware.goal(pool), CAPACITY)
@@ -140,8 +142,8 @@ impl Hardware {
         self.data_bytes(pool, self.protection(pool, 0), AVAILABLE)
     }
 
-    /// Estimates how many more bytes of large files will fit once all files are stored on the drives of
-    /// `other` and meet its target.
+    /// Estimates how many more bytes of large files will fit once all existing files are stored on the drives
+    /// of `other`, with the redundancy that `other` requires.
     pub fn free_bytes_with(&self, other: &Hardware, pool: DiskPool) -> u64 {
         let empty =
             |hardware: &Hardware| hardware.data_bytes(pool, hardware.protection(pool, 0), WITHOUT_BLOCKS);

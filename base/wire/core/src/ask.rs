@@ -15,7 +15,7 @@ use crate::leaders::{Leaders, Target};
 use crate::retry::Backoff;
 use crate::search::{Next, Said, Search};
 
-/// Maximum number of replicas that an error names.
+/// Maximum number of replicas that an error message lists.
 const NAMED_MAX: usize = 9;
 /// If a replica has been unresponsive for this long, an error reports that instead of the replica's previous
 /// reply.
@@ -29,9 +29,11 @@ pub trait Link {
     /// Returns the current time of a monotonic clock.
     fn now(&self) -> Duration;
     fn sleep(&self, pause: Duration) -> Self::Sleep;
-    /// Returns a random number. Every request draws some, even if it needs no pause, so this must be cheap.
+    /// Returns a random number. This must be cheap, because every request draws random numbers for retry
+    /// jitter, even if it is never retried.
     fn entropy(&self) -> u64;
-    /// Calls `look` with the cached information about the replicas. The access is never held across an await.
+    /// Calls `look` with exclusive access to the cached information about the replicas. That access is never
+    /// held across an await.
     fn leaders<R>(&self, look: impl FnOnce(&mut Leaders) -> R) -> R;
     /// Tries in the background to reach an address, and calls [`Leaders::reached`] if that succeeds.
     fn probe(&self, address: Arc<str>);
@@ -44,8 +46,8 @@ pub struct Question {
     pub manner: Strategy,
     /// The deadline at which the request is abandoned, on the clock of the [`Link`].
     pub until: Duration,
-    /// The time that the request is granted again after each [`Outcome::Overloaded`]. Zero makes `until` a
-    /// hard deadline.
+    /// After each [`Outcome::Overloaded`], the deadline is extended to at least this long from that moment.
+    /// Zero makes `until` a hard deadline.
     pub renewal: Duration,
 }
 
@@ -56,8 +58,8 @@ pub enum Strategy {
     /// Keeps trying until there is an answer. Whenever a replica has not replied for this duration, another
     /// replica is tried concurrently.
     Hedged(Duration),
-    /// Tries one replica at a time until there is an answer, pausing after each round. The fields are the
-    /// first pause and the longest pause.
+    /// Tries one replica at a time until there is an answer, pausing whenever all replicas have been tried.
+    /// The fields are the first pause and the longest pause.
     OneByOne(Duration, Duration),
     /// Tries each replica once, and leaves it to the caller whether and what to retry.
     Once,
@@ -66,16 +68,16 @@ pub enum Strategy {
 /// The result of one attempt. Every variant that is not a final answer carries a human-readable description.
 #[derive(Debug)]
 pub enum Outcome<T> {
-    /// The answer. If the request targeted the leader, this replica is the leader and is tried first for the
-    /// next request.
+    /// The final answer. If the request was addressed to the leader, the replica that answered is the leader,
+    /// and is tried first for the next request.
     Done(T),
     /// The answer from the given store, to which the replica forwarded the request.
     Passed(T, StoreId),
     /// An answer that any replica may give, so it does not reveal which replica is the leader.
     Refused(T),
     /// This replica rejects all requests, for example because it now belongs to another cluster. The other
-    /// replicas are tried too, and this becomes the answer only if they all reject the request in this way.
-    /// The released name means "unrecoverable".
+    /// replicas are tried too, and this rejection becomes the answer only if they all reject the request in
+    /// this way. The variant's name is part of the released API, and means "unrecoverable".
     Hopeless(T, String),
     /// The replica is not the leader. Holds the leader's address if the replica knows it.
     Elsewhere(Option<String>, String),
@@ -164,8 +166,8 @@ pub fn ask<T, L: Link, F: Future<Output = Outcome<T>>>(
     ask_until_refused(link, question, retry_until, renew, attempt)
 }
 
-/// Like [`ask`], but from `retry_until` on, the request fails as soon as a round has ended and no attempt is
-/// in flight. A slow replica still has time until [`Question::until`].
+/// Like [`ask`], but after the time `retry_until`, the request fails as soon as all replicas have been tried
+/// and no attempt is in flight. A slow replica may still reply until [`Question::until`].
 pub async fn ask_until_refused<T, L: Link, F: Future<Output = Outcome<T>>>(
     link: &L,
     question: Question,
@@ -175,8 +177,8 @@ pub async fn ask_until_refused<T, L: Link, F: Future<Output = Outcome<T>>>(
 ) -> Result<T, Unanswered> {
     let mut asking = RequestAttempts::new(question);
     let mut attempts: Vec<(Arc<str>, Pin<Box<F>>)> = Vec::new();
-    // Track the answer of the first replica in this round that rejects all requests, and whether every other
-    // replica does the same.
+    // Within one round of attempts, remember the first reply in which a replica rejects all requests, and
+    // whether every other replica does the same.
     let mut refusal = None;
     let mut all_refuse = true;
     loop {
@@ -251,12 +253,12 @@ pub async fn ask_until_refused<T, L: Link, F: Future<Output = Outcome<T>>>(
 struct RequestAttempts {
     question: Question,
     search: Search,
-    /// Whether followers are asked to forward the request. An unresponsive leader is not a reason to set
-    /// this, because a slow leader would then receive each request several times.
+    /// Whether followers are asked to forward the request to the leader. An unresponsive leader is not a
+    /// reason to set this, because a slow leader would then receive each request several times.
     passes_on: bool,
     said: BTreeMap<Arc<str>, String>,
-    /// The first unreachable replica paired with `true`, or else the last replica that responded paired with
-    /// `false`.
+    /// The replica whose failure is reported: the first unreachable replica (with `true`), or else the last
+    /// replica that responded (with `false`).
     worst: Option<(Arc<str>, bool)>,
 }
 
@@ -295,7 +297,7 @@ impl RequestAttempts {
         entropy: u64,
     ) {
         let said = match said {
-            // A replica that names itself does not know the leader.
+            // A follower that names itself as the leader does not know who the leader is.
             Said::Elsewhere(leader) => {
                 Said::Elsewhere(leader.filter(|leader| leader != address && is_sound(leader)))
             }
@@ -314,8 +316,8 @@ impl RequestAttempts {
 
     fn unanswered(mut self, now: Duration) -> Unanswered {
         for (address, waited) in self.search.silent(now) {
-            // The replica's earlier response is more informative, unless it has been unresponsive for a long
-            // time since.
+            // Report the replica's earlier response, which is more informative than its silence, unless the
+            // replica has since been unresponsive for a long time.
             if waited >= LONG_SILENCE || !self.said.contains_key(address) {
                 note(&mut self.said, address, silent(waited));
             }

@@ -3,8 +3,8 @@
 
 use eggs_proto::SessionId;
 
-/// A session slot: a session and the sequence of its latest write. Only one write uses it at a time. Each
-/// group tracks sessions independently, so the next write may go to any group.
+/// A session id and the sequence number of the session's latest write. Only one write uses a session at a
+/// time. Each replicated group tracks sessions independently, so the next write may go to any group.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Lane {
     pub session: SessionId,

@@ -18,17 +18,18 @@ use crate::search::Said;
 
 /// The total number of groups: the shards, the coordinator and the registry.
 const GROUPS: usize = GroupId::SHUCKLE.0 as usize + 1;
-/// A leader learned from a reply takes precedence over a map that was fetched up to this much later. The map
-/// lags because the registry learns of leaders from their heartbeats.
+/// A leader that was learned from a reply takes precedence over the leader in a cluster map that was fetched
+/// up to this much later. The map lags because the registry learns of leaders from their heartbeats.
 const MAP_BEHIND: Duration = Duration::from_secs(3);
-/// The pause before each probe of a suspect. The port of a frozen process still answers probes, so such a
-/// process is a suspect only for this long.
+/// The pause before each probe of an address that was unreachable (a suspect). The port of a frozen process
+/// still answers probes, so such a process counts as unreachable only for this long.
 pub const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum number of registry stores to try when the map does not list the registry group's members, or when
 /// those members are unreachable. Every host may have a registry store, but a group has at most five
 /// replicas, plus one or two while replicas are being replaced.
 const REGISTRIES_MAX: usize = 16;
-/// Maximum number of addresses that are remembered as suspects, and as relays.
+/// Maximum number of remembered addresses in each of two lists: unreachable addresses (suspects), and
+/// replicas that have forwarded a request (relays).
 const REMEMBERED_MAX: usize = 4096;
 
 /// Which replicas of a group can answer.
@@ -36,8 +37,8 @@ const REMEMBERED_MAX: usize = 4096;
 pub enum Target {
     /// Only the leader can answer.
     Leader(GroupId),
-    /// Any replica can answer, because the request reads a past instant. The leader answers if the replica
-    /// has not reached that instant.
+    /// Any replica can answer, because the request reads the state at a past time. If the replica has not yet
+    /// caught up to that time, the leader answers instead.
     Any(GroupId),
 }
 
@@ -63,22 +64,22 @@ impl Target {
 #[derive(Debug, Clone, Default)]
 struct KnownGroup {
     leader: Option<Arc<str>>,
-    /// All voting stores, including the leader.
+    /// The addresses of all voting replicas, including the leader.
     members: Vec<Arc<str>>,
 }
 
 /// A process's knowledge of the replicas that it sends requests to. All times come from one monotonic clock.
 #[derive(Debug, Clone)]
 pub struct Leaders {
-    /// The registry's addresses in the settings.
+    /// The registry addresses that were given in the configuration.
     given: Vec<Arc<str>>,
-    /// The addresses in the map.
+    /// The address of each metadata daemon (store) in the cluster map, by store id.
     stores: BTreeMap<u64, Arc<str>>,
     /// The leader and members of each group according to the map, indexed by group.
     groups: Vec<KnownGroup>,
     /// The live registry stores in the map, whether or not they are members of the registry group.
     registries: Vec<Arc<str>>,
-    /// When the map was fetched.
+    /// When the cluster map was fetched.
     mapped: Duration,
     /// The leader that a replica last reported and the time of that report, indexed by group.
     learned: Vec<Option<(Arc<str>, Duration)>>,
@@ -91,8 +92,8 @@ pub struct Leaders {
 }
 
 impl Leaders {
-    /// Creates an empty view. `given` holds the configured addresses of the registry. `turn` is an arbitrary
-    /// start value for the round-robin counter.
+    /// Creates an instance that knows no leaders yet. `given` lists the configured addresses of the registry.
+    /// `turn` is an arbitrary start value for the round-robin counter.
     pub fn new(given: &[String], turn: usize) -> Leaders {
         Leaders {
             given: given.iter().map(|address| address.as_str().into()).collect(),
@@ -107,7 +108,7 @@ impl Leaders {
         }
     }
 
-    /// Updates the view from a cluster map that was just fetched.
+    /// Updates the known leaders and members from a cluster map that was just fetched.
     pub fn follow(&mut self, map: &pb::ClusterMapReply, now: Duration) {
         let mut stores = BTreeMap::<u64, Arc<str>>::new();
         self.registries.clear();
@@ -139,7 +140,7 @@ impl Leaders {
         self.groups.get(usize::from(group.0)).map_or(&[][..], |place| &place.members)
     }
 
-    /// Returns whether the map or the settings list an address for a group.
+    /// Returns whether the cluster map or the configuration lists `address` as a replica of `group`.
     pub fn names(&self, group: GroupId, address: &Arc<str>) -> bool {
         let is_registry =
             group == GroupId::SHUCKLE && (self.given.contains(address) || self.registries.contains(address));
@@ -163,14 +164,15 @@ impl Leaders {
         !self.suspects.is_empty() && self.leader(group).is_none_or(|leader| !self.is_trusted(leader))
     }
 
-    /// Returns the addresses to try, with the most likely first and suspects last.
+    /// Returns the addresses to try, with the one most likely to answer first, and recently unreachable
+    /// addresses (suspects) last.
     pub(crate) fn places(&mut self, target: Target) -> Vec<Arc<str>> {
         let group = target.group();
         let mapped = self.groups.get(usize::from(group.0)).into_iter();
         let mapped = mapped.flat_map(|place| place.leader.iter().chain(&place.members));
-        // Only a member can lead the registry, but the configured addresses are tried too, because the map
-        // may be stale. If all members are unreachable, they may have been replaced since the map was
-        // fetched, and any registry store can name their replacements.
+        // Only a member of the registry group can be its leader, but the configured addresses are tried too,
+        // because the cluster map may be stale. If all members are unreachable, they may have been replaced
+        // since the map was fetched, and any registry store can name their replacements.
         let all_unreachable = !self.members(group).iter().any(|member| self.is_trusted(member));
         let others = if all_unreachable { &self.registries[..] } else { &[][..] };
         let registries = self.given.iter().chain(others).filter(|_| group == GroupId::SHUCKLE);
@@ -186,20 +188,21 @@ impl Leaders {
             places[..=at].rotate_right(1);
         }
         if self.needs_relay(group) {
-            // The replica on the client's own host is as cut off as the client, so try the most recent
-            // successful relay first.
+            // A replica on the client's own host cannot reach the leader any better than the client can, so
+            // first try the replica that most recently forwarded a request successfully.
             places.sort_by_key(|address| Reverse(self.relays.get(address)));
         }
         places.sort_by_key(|address| !self.is_trusted(address));
         places
     }
 
-    /// Returns whether an address is not a suspect.
+    /// Returns whether an address is presumed reachable, meaning that it is not on the list of unreachable
+    /// addresses (suspects).
     pub fn is_trusted(&self, address: &str) -> bool {
         !self.suspects.contains_key(address)
     }
 
-    /// Returns the suspects that are due for a probe, and schedules their next probe.
+    /// Returns the unreachable addresses (suspects) that are due for a probe, and schedules their next probe.
     pub(crate) fn take_probes(&mut self, now: Duration) -> Vec<Arc<str>> {
         let mut due = Vec::new();
         for (address, at) in self.suspects.iter_mut().filter(|(_, at)| **at <= now) {
@@ -228,8 +231,9 @@ impl Leaders {
     pub(crate) fn passed(&mut self, group: GroupId, relay: &Arc<str>, leader: StoreId, now: Duration) {
         self.reached(relay);
         remember(&mut self.relays, relay, now);
-        // If the map lacks the leader's address, the next request asks the relay for it. By then the leader
-        // may no longer be the suspect.
+        // If the cluster map lacks the leader's address, record the relay instead, so that the next request
+        // asks the relay for that address. By then the leader may be a different replica from the unreachable
+        // one.
         let leader = self.stores.get(&leader.0).unwrap_or(relay).clone();
         self.learn(group, &leader, now);
     }
@@ -241,7 +245,8 @@ impl Leaders {
         }
         self.reached(address);
         match said {
-            // Do not record an address that is missing from the map until it has been tried (CL-11).
+            // If the reported leader's address is not in the cluster map, do not record it as the leader
+            // until it has been tried (CL-11).
             Said::Elsewhere(Some(leader)) if self.names(group, leader) || !self.is_trusted(leader) => {
                 self.learn(group, leader, now);
             }

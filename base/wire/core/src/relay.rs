@@ -36,7 +36,8 @@ pub fn onward<R: Request>(request: &R) -> R {
     copy
 }
 
-/// Marks the leader's reply as forwarded, so that the client does not mistake this replica for the leader.
+/// Marks the leader's reply as forwarded, so that the client does not mistake the forwarding replica for the
+/// leader.
 pub fn back<R: Request>(mut reply: R::Reply, leader: StoreId) -> R::Reply {
     R::reply_header(&mut reply).get_or_insert_default().passed_to = leader.0;
     reply

@@ -77,8 +77,8 @@ pub fn of_registry(
     Some(refusal.map(Err).by(reply.header))
 }
 
-/// Classifies a shard's reply to a step of the coordinator. Another replica is tried only if this one cannot
-/// know the answer. The driver handles all other errors, including a busy shard.
+/// Classifies a shard's reply to one step of a coordinator transaction. Another replica is tried only if this
+/// one cannot know the answer. The transaction's driver handles all other errors, including a busy shard.
 pub fn of_step(answer: shard_reply::Result) -> Outcome<Answer<shard_reply::Result>> {
     let error = match answer {
         shard_reply::Result::Error(error) => error,
@@ -103,7 +103,8 @@ pub fn refused_by_registry(error: pb::Error) -> Outcome<pb::Error> {
             let message = shortened(&error.message);
             Outcome::Elsewhere(Some(error.leader).filter(|leader| !leader.is_empty()), message)
         }
-        // If the secret is wrong, all replicas refuse it. If only one does, its own secret is wrong.
+        // If the caller's cluster secret is wrong, all replicas reject it. If only one replica rejects it,
+        // that replica has the wrong secret.
         Some(
             RegistryError::WrongCluster | RegistryError::UnsupportedVersion | RegistryError::Unauthorized,
         ) => refuses_all(error),
@@ -133,8 +134,8 @@ fn observe(header: Option<&pb::ReplyHeader>, clock: &mut ClientClock, at: Durati
     }
 }
 
-/// Handles a server's rejection of a time that the client learned from another server. The client forgets
-/// that time and retries.
+/// Handles a server's rejection of a timestamp that is too far ahead, which the client learned from another
+/// server. The client forgets that timestamp and retries.
 fn clock_rejected(
     error: &pb::Error,
     header: Option<&pb::ReplyHeader>,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// First pause: about one round trip with an fsync in it.
+/// The pause before the first retry, which is about as long as a round trip that includes an fsync.
 pub const PAUSE_MIN: Duration = Duration::from_millis(4);
 /// Longest pause, so that a restarted daemon or a new leader is found within this time.
 pub const PAUSE_MAX: Duration = Duration::from_millis(250);
@@ -28,7 +28,7 @@ impl Backoff {
         Backoff { first, longest, attempts: 0 }
     }
 
-    /// The next pause; `entropy` is any random number.
+    /// Returns the pause before the next retry. `entropy` is any random number.
     pub fn pause(&mut self, entropy: u64) -> Duration {
         let doubled = self.first.saturating_mul(1 << self.attempts.min(20));
         self.attempts = self.attempts.saturating_add(1);

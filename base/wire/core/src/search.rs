@@ -12,12 +12,12 @@ use std::time::Duration;
 
 use crate::retry::Backoff;
 
-/// Maximum number of addresses outside the map that are tried in a round. Hints may be newer than the map,
-/// but may also be wrong.
+/// Maximum number of addresses that are not in the cluster map but are tried, per round through the replicas,
+/// because a replica named them as leader. Such hints may be newer than the map, but may also be wrong.
 pub const STRANGERS_MAX: usize = 3;
-/// Maximum number of times per round that a sequential search retries a follower because another replica
-/// names it as leader. The follower may have been elected since, but two uninformed replicas may also name
-/// each other. Other searches soon begin a new round anyway.
+/// Maximum number of times, per round through the replicas, that a sequential search retries a follower
+/// because another replica names it as leader. The follower may have been elected since, but two uninformed
+/// replicas may also name each other. Searches with concurrent attempts soon begin a new round anyway.
 pub const NAMED_AGAIN_MAX: u32 = 4;
 /// Once a replica has been silent for the `patience` interval, the other replicas are polled this many times
 /// per further interval, because the leader may change at any moment.
@@ -26,7 +26,7 @@ const RECHECKS_PER_PATIENCE: u32 = 2;
 /// shutting down replies "later" until it is gone.
 const BUSY_REPLIES_PER_ROUND: u32 = 4;
 
-/// The next action in a search.
+/// The next action in the search for a replica that can answer a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Next {
     /// Send the request to this address, and pass the outcome to [`Search::said`].
@@ -62,15 +62,16 @@ struct InFlightAttempt {
 pub struct Search {
     /// How long to wait for a silent replica before trying another one.
     patience: Duration,
-    /// Whether each attempt runs to completion before the next begins, even for a replica that was recently
-    /// unreachable.
+    /// Whether each attempt runs to completion before the next begins, even an attempt on a replica that was
+    /// recently unreachable.
     one_by_one: bool,
     in_flight: Vec<InFlightAttempt>,
     /// The replicas that were tried in this round.
     round: BTreeSet<Arc<str>>,
     /// The replicas that replied in this round that they are not the leader.
     followers: BTreeSet<Arc<str>>,
-    /// How many followers were retried in this round.
+    /// How many times, in the current round through the replicas, a follower was retried because another
+    /// replica named it as leader.
     named_again: u32,
     hint: Option<Arc<str>>,
     strangers: usize,
@@ -142,20 +143,21 @@ impl Search {
         Next::Pause(self.wake)
     }
 
-    /// Allows the followers to be tried once more in this round, because the request has changed.
+    /// Allows the followers to be tried once more in the current round through the replicas, because the
+    /// request has changed.
     pub fn ask_followers_again(&mut self) {
         let followers = std::mem::take(&mut self.followers);
         self.round.retain(|place| !followers.contains(place));
     }
 
-    /// Returns the instant until which [`Search::next`] only says to wait.
+    /// Returns the time before which [`Search::next`] only tells the caller to wait.
     pub fn wake(&self) -> Duration {
         self.wake
     }
 
-    /// Chooses the hinted address, or else the first one that was not tried in this round. A hint to a
-    /// recently unreachable address is tried after the others, because followers keep naming a dead leader
-    /// until they have elected a new one.
+    /// Chooses the address that a replica named as leader (the hint), or else the first address that was not
+    /// tried in this round. A hint to a recently unreachable address is tried after the others, because
+    /// followers keep naming a dead leader until they have elected a new one.
     fn choose(&mut self, places: &[Arc<str>], trusted: &impl Fn(&str) -> bool) -> Option<Arc<str>> {
         let fresh = places.iter().find(|place| self.is_fresh(place)).cloned();
         let hint = self.hint.take().filter(|hint| self.is_fresh(hint) || self.may_lead_by_now(hint));
@@ -205,7 +207,8 @@ impl Search {
         self.followers.remove(address);
         match said {
             Said::Elsewhere(Some(hint)) if self.is_waited_for(&hint) => {
-                // The hint names a replica whose reply is still pending, so keep waiting for it.
+                // The replica that was named as leader already has an attempt in flight, so keep waiting for
+                // its reply.
                 self.begin_round();
                 self.wake = now.saturating_add(self.patience / RECHECKS_PER_PATIENCE);
             }

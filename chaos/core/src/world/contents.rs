@@ -25,7 +25,7 @@ impl World {
     }
 
     /// Returns the bytes that the client sees when it reads `size` bytes at `offset`. `truth` holds the
-    /// backing's bytes for that range.
+    /// current bytes of that range in the backing directory.
     pub fn read(
         &mut self,
         call: &Call<'_>,
@@ -88,8 +88,8 @@ impl World {
         }
     }
 
-    /// The file or directory of the call was opened. Close-to-open: the client asks the server whether it has
-    /// changed.
+    /// Handles the opening of the call's file or directory. With close-to-open consistency, the client asks
+    /// the server whether the file has changed.
     pub fn opened(&mut self, call: &Call<'_>, truth: &Attributes) {
         let preset = self.preset(call);
         if preset.is_nfs() && preset != Preset::NfsNocto {
@@ -101,8 +101,8 @@ impl World {
         self.behind(call, truth);
     }
 
-    /// The client sends what it has written to the server, as NFS does at a close, an fsync, and around
-    /// locks.
+    /// Simulates the client sending its buffered writes to the server, as NFS does at a close, at an fsync,
+    /// and around locks.
     pub fn flush(&mut self, call: &Call<'_>) {
         if self.knobs(call.client).preset.is_nfs() {
             self.past.of((call.file, CachedPart::File)).flush(call.client, call.now);
@@ -119,7 +119,8 @@ impl World {
         if is_unknown(&held) && self.explain(call, "lock", call.file.0, text) { None } else { Some(held) }
     }
 
-    /// Gives the client a lock that has no [`World::conflict`]. Returns false if the file has too many.
+    /// Grants the client a lock, for which [`World::conflict`] must have found no conflict. Returns false if
+    /// the file has too many locks.
     pub fn lock(&mut self, call: &Call<'_>, lock: Lock) -> bool {
         let is_below_limit = self.locks.on(call.file).len() < LOCKS_MAX;
         if is_below_limit {
@@ -174,7 +175,8 @@ impl World {
         Some((change, seen))
     }
 
-    /// Notes why the client gets a stale answer. If that cause is turned off, the client catches up instead.
+    /// Records why the client gets a stale answer, and returns true. If that cause of staleness is turned
+    /// off, brings the client's view up to date instead.
     fn stays_behind(&mut self, call: &Call<'_>, change: &RecordedChange, answer: &str, cached: &str) -> bool {
         let did = match change.op {
             Op::Write => "wrote to it".to_owned(),

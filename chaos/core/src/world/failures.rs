@@ -1,5 +1,5 @@
-//! Failures of calls that would succeed on a local disk: injected errors, and files that were removed or must
-//! be kept.
+//! Simulates failures of calls that would succeed on a local disk: injected errors, errors for files that
+//! another client has removed, and NFS's handling of files that are removed while open.
 
 use super::{Call, World};
 use crate::dice::{RandomDrawPurpose, fraction, mix};
@@ -10,10 +10,10 @@ use crate::{Attributes, FileId, Op, Preset};
 /// The probability that the reply to a change is lost under the `nfs-soft` preset.
 const SOFT_CHANCE: f64 = 0.02;
 
-/// An error that the knobs ask for.
+/// An error that the client's fault-injection settings require for a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Injected {
-    /// One of [`Fault::errnos`](crate::Fault::errnos).
+    /// The error's name, which is one of [`Fault::errnos`](crate::Fault::errnos).
     pub errno: &'static str,
     /// Whether the call takes effect before it fails.
     pub after: bool,
@@ -31,7 +31,7 @@ pub enum Reach {
 }
 
 impl World {
-    /// The error that this call gets, if any.
+    /// Returns the error to inject into this call, if any.
     pub fn inject(&mut self, call: &Call<'_>) -> Option<Injected> {
         let preset = self.preset(call);
         let is_covered = self.is_covered(call);
@@ -103,8 +103,8 @@ impl World {
         is_nfs && self.explain(call, "gone", file.0, text)
     }
 
-    /// Drops all of the client's cached names that point to replaced files, because any component of the path
-    /// may be one. Returns whether there were any.
+    /// Drops all of the client's cached names that point to replaced files, because any component of the
+    /// call's path may be such a name. Returns whether there were any.
     fn drop_former_names(&mut self, call: &Call<'_>) -> bool {
         let mut had_any = false;
         for history in self.past.all() {

@@ -8,7 +8,7 @@ use crate::dice::RandomDrawPurpose;
 use crate::past::{CachedPart, Former, Overwritten, RecordedChange, Subject};
 use crate::{Attributes, Entry, FileId, Listing};
 
-/// One name that a call has changed in the backing.
+/// One directory entry that a call has changed in the backing directory.
 #[derive(Debug, Clone, Copy)]
 pub struct NameChange<'a> {
     /// The directory, and its attributes before the call.
@@ -19,7 +19,8 @@ pub struct NameChange<'a> {
 }
 
 impl World {
-    /// Looks up a name in the call's directory, as the client sees it. `truth` is the entry in the backing.
+    /// Looks up a name in the call's directory, as the client sees it. `truth` is the current entry in the
+    /// backing directory.
     pub fn lookup(&mut self, call: &Call<'_>, name: &OsStr, truth: Option<Entry>) -> Option<Entry> {
         let subject = (call.file, CachedPart::Name(name.to_owned()));
         self.revalidate(call, &subject, self.knobs(call.client).directory_ttl);
@@ -31,8 +32,8 @@ impl World {
             (_, None) => ("found", "removed it", "name"),
             _ => ("the former file", "replaced it", "name"),
         };
-        // Linux's client asks the server before it refuses a `mkdir` or `O_EXCL`, but FUSE does not say what
-        // a lookup is for.
+        // Under NFS rules, do not report a removed name as still existing. Linux's NFS client asks the server
+        // before it rejects a `mkdir` or `O_EXCL`, but FUSE does not say what a lookup is for.
         let must_ask = truth.is_none() && self.preset(call).is_nfs();
         let story = self.describe_staleness(call, &subject, &change, did, cached);
         if !must_ask && self.explain(call, cached, change.file.0, format!("{answer}, but {story}")) {
@@ -106,7 +107,8 @@ impl World {
             self.keep(call, subject, file_of(name), Former::Name(name.former), delay);
             if names[..index].iter().all(|earlier| earlier.directory.0 != directory) {
                 self.keep(call, (directory, CachedPart::File), directory, Former::File(attributes), delay);
-                // The server's answer shows whether others have changed the directory, too.
+                // In NFS, the server's reply to this change also shows whether other clients have changed the
+                // directory, so refresh the client's view of it.
                 if self.preset(call).is_nfs() {
                     self.refresh_directory(call, directory);
                 }
@@ -130,7 +132,8 @@ impl World {
         }
     }
 
-    /// The client drops the listing of a directory, and the names in it that have changed.
+    /// Discards the client's cached listing of a directory, and refreshes its view of the names in that
+    /// directory that have changed.
     pub(super) fn refresh_directory(&mut self, call: &Call<'_>, directory: FileId) {
         self.past.of((directory, CachedPart::Listing)).cache(call.client, Duration::ZERO);
         self.past.names(directory).for_each(|(_, history)| _ = history.fetch(call.client, call.now));

@@ -1,5 +1,5 @@
-//! Answers reads from a holder's cache, and determines which queued changes the other reads must wait for
-//! (HO-3).
+//! Answers reads from the cache of delegated directories, and determines which queued changes all other reads
+//! must wait for (HO-3).
 
 use std::ops::Bound;
 
@@ -20,8 +20,8 @@ impl NameCache {
                 attributes: Some(self.attributes(InodeId(*inode))?.clone()),
             })),
             Op::Walk(walk) if walk.at == 0 => self.walk(walk).map(Reply::Walk),
-            // History queries use a prefix and need to know where a name came from, so they are not answered
-            // here.
+            // Listings with a prefix are not answered from the cache, because history queries use them and
+            // need to know where each name was moved from.
             Op::List(list) if list.at == 0 && !list.dead && list.prefix.is_empty() && list.only.is_none() => {
                 self.list(list).map(Reply::List)
             }
@@ -29,11 +29,12 @@ impl NameCache {
         }
     }
 
-    /// Resolves the first component.
+    /// Answers a path lookup from the cache, by resolving the path's first component.
     fn walk(&mut self, walk: &pb::Walk) -> Option<pb::WalkReply> {
         let mut reply = pb::WalkReply { inode: walk.start, ..Default::default() };
         let Some((name, rest)) = walk.components.split_first() else {
-            // Only the shard knows where new subdirectories of a directory are placed.
+            // A lookup with an empty path is answered only for a file. For a directory, only the shard knows
+            // where new subdirectories are placed.
             return InodeId(walk.start).is_file().then(|| self.describe(walk, reply))?;
         };
         let found = self.name(walk.start, name);
@@ -53,13 +54,13 @@ impl NameCache {
         if rest.is_empty() { self.describe(walk, reply) } else { Some(reply) }
     }
 
-    /// Adds the requested details of the inode at which a walk ends. Spans and pieces are usually left to the
-    /// first read.
+    /// Adds the requested details of the inode at which a path lookup ends. The file's spans and shared
+    /// ranges (pieces) are usually omitted, and are fetched by the first read.
     fn describe(&self, walk: &pb::Walk, mut reply: pb::WalkReply) -> Option<pb::WalkReply> {
         let inode = InodeId(reply.inode);
         let attributes = self.attributes(inode)?;
         if walk.want_spans && !inode.is_directory() {
-            // The target of a symlink is always read, so let the shard answer.
+            // The caller always needs a symlink's target, which is not cached, so let the shard answer.
             if !inode.is_file() {
                 return None;
             }
@@ -108,7 +109,8 @@ impl NameCache {
         Some(reply)
     }
 
-    /// Returns the last queued change that a read could observe, or `None` if it could observe any of them.
+    /// Returns the sequence number of the last queued change that a read could observe, or `None` if the read
+    /// could observe any queued change.
     pub fn seen_by(&self, op: &Op) -> Option<HoldSequence> {
         match op {
             Op::Stat(pb::Stat { inode, at: 0 })

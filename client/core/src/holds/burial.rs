@@ -1,6 +1,6 @@
-//! Preserves the contents of a queued file that cannot be linked under its name, which is called a burial
-//! (HO-7). The contents go to the dead map of the first directory that still exists: the file's own, a known
-//! ancestor, the top of the client's tree, or the root.
+//! Preserves the contents of a queued file that cannot be linked under its name, by storing them as a deleted
+//! entry. This is called a burial (HO-7). The entry goes to the first of these directories that still exists:
+//! the file's own, a known ancestor, the top of the client's tree, or the root.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,8 @@ use eggs_proto::pb::write_op::Op;
 use eggs_proto::policy::DEFAULT_SPAN_BYTES;
 use eggs_proto::{InodeId, pb};
 
-/// Chooses the directory for a burial. All ids are the ones that programs have seen.
+/// Chooses the directory in which the contents of a file that could not be saved are preserved as a deleted
+/// entry (buried). All inode ids are the predicted ones that programs have seen.
 #[derive(Debug, Default)]
 pub(super) struct BurialDestinations {
     parents: BTreeMap<InodeId, InodeId>,
@@ -43,20 +44,23 @@ impl BurialDestinations {
             return false;
         }
         let parent = self.parents.get(&missing).copied();
-        // Directories may have been moved since their parents were learned.
+        // Skip any candidate that resolves to the missing directory itself. That can happen because
+        // directories may have been moved since their parents were recorded.
         let above = parent.into_iter().chain(top).map(|it| self.directory_for(it)).find(|&it| it != missing);
         self.substitutes.insert(missing, above.unwrap_or(InodeId::ROOT));
         true
     }
 }
 
-/// Returns the name for a buried file. The name is unique, so the burial cannot unlink another file.
+/// Returns the name under which the contents of a file that could not be saved are preserved as a deleted
+/// entry. The name is unique, so creating and deleting it cannot unlink another file.
 pub(super) fn name(name: &[u8], inode: InodeId) -> Bytes {
     let suffix = format!(".{:x}.unfinished", inode.0);
     [&name[..name.len().min(NAME_BYTES_MAX - suffix.len())], suffix.as_bytes()].concat().into()
 }
 
-/// The operations that put the contents of a file into the dead map of `destination`.
+/// Returns the operations that store the contents of a file as a deleted entry of the directory
+/// `destination`.
 pub(super) fn operations(mut op: Op, inode: InodeId, destination: InodeId) -> Option<Vec<Op>> {
     let (Op::PutSmall(pb::PutSmall { directory, name, replace, expected, appends, .. })
     | Op::LinkEden(pb::LinkEden { directory, name, replace, expected, appends, .. })) = &mut op
@@ -73,8 +77,8 @@ pub(super) fn operations(mut op: Op, inode: InodeId, destination: InodeId) -> Op
     Some(vec![op, unlink])
 }
 
-/// Returns the fallback layout for contents whose own layout is refused. This layout needs the fewest disks
-/// that still survive the loss of one.
+/// Returns the fallback layout for contents whose own layout the shard has rejected. This layout uses the
+/// fewest disks with which the contents still survive the loss of one disk.
 pub(super) fn fallback_layout() -> pb::SpanPolicy {
     pb::SpanPolicy { rules: vec![pb::SpanRule { max_size: DEFAULT_SPAN_BYTES, data: 1, parity: 1 }] }
 }

@@ -1,8 +1,8 @@
-//! Updates a holder's cache from the result of a write that bypassed its queue.
+//! Updates the cache of delegated directories from the result of a write that bypassed the queue.
 //!
-//! While such a write is in flight, its names and the times of their directories are unknown. No other client
-//! can change them, so the result determines their values, unless this client has changed them again in the
-//! meantime.
+//! While such a write is in flight, the names that it affects and the timestamps of their directories are
+//! unknown. No other client can change them, so the write's result determines their values, unless this
+//! client has changed them again in the meantime.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use super::holder::ShardHolder;
 use super::name_cache::{CachedName, ListingProgress, NameCache};
 use super::{Bypass, HoldSequence, Holds, Place, SharedState};
 
-/// The effect of a write on names, if it succeeds.
+/// The effect that a write has on directory entries, if it succeeds.
 #[derive(Debug)]
 enum BypassEffect {
     Publishes(Place),
@@ -32,9 +32,11 @@ enum BypassEffect {
 #[derive(Debug)]
 pub(super) struct Expectation {
     effect: BypassEffect,
-    /// The held directories that contain the write's names, with their attributes if those were cached.
+    /// The delegated directories that contain the entries that the write changes, with their attributes if
+    /// those were cached.
     directories: Vec<(InodeId, Option<pb::Attributes>)>,
-    /// The attributes of the version that the write publishes, if they can be derived from the write.
+    /// The attributes of the file version that the write publishes, if they can be derived from the write
+    /// itself.
     version: Option<pb::Attributes>,
 }
 
@@ -42,7 +44,8 @@ pub(super) struct Expectation {
 #[derive(Debug, Default)]
 struct BypassOutcome {
     names: Vec<(Place, CachedName)>,
-    /// Directories whose times were set by the write. `untouched` lists the ones whose times did not change.
+    /// Directories whose timestamps the write has updated. `untouched` lists the directories whose timestamps
+    /// did not change.
     touched: Vec<InodeId>,
     untouched: Vec<InodeId>,
     new_file: Option<InodeId>,
@@ -55,8 +58,8 @@ impl BypassEffect {
         Some(match op {
             Op::PutSmall(pb::PutSmall { directory, name, expected, .. })
             | Op::LinkEden(pb::LinkEden { directory, name, expected, parks: false, .. }) => {
-                // If the file has gained hard links, its new version goes to its anchor and the name is
-                // unchanged.
+                // If the file has gained hard links, its new version is stored in its hidden directory
+                // (anchor), and this directory entry does not change.
                 let is_plain =
                     *expected == 0 || known.name(*directory, name).plain() == Some(InodeId(*expected));
                 is_plain.then(|| BypassEffect::Publishes(place(directory, name)))?
@@ -66,7 +69,8 @@ impl BypassEffect {
                 BypassEffect::RemovesDirectory(place(&op.parent, &op.name), InodeId(op.target))
             }
             Op::LocalMkdir(op) => BypassEffect::MakesDirectory(place(&op.parent, op.names.first()?)),
-            // An object lock moves with a rename to the other name of its key.
+            // An S3 key can be stored under two alternative names. A rename between them also moves the
+            // entry's object lock, so do not derive the outcome here.
             Op::Rename(op) if other_of_key(&op.old_name).is_some_and(|other| op.new_name == other) => {
                 return None;
             }
@@ -167,8 +171,8 @@ impl ShardHolder {
         Some(Box::new(Expectation { effect, directories, version }))
     }
 
-    /// Removes from an outcome everything that was changed or released since the write was requested at
-    /// `asked`.
+    /// Removes from a write's outcome all names and directories that were changed again, or whose write
+    /// delegation was released, since the write was requested at sequence `asked`.
     fn keep_current(&self, outcome: &mut BypassOutcome, asked: HoldSequence, shared: &SharedState) {
         outcome.names.retain(|(place, _)| {
             let last = self.known.directories.get(&place.0).and_then(|it| it.names.get(&place.1));

@@ -1,5 +1,5 @@
-//! Decides which directories to hold. A hold costs one write and a lease a few more, so a single change does
-//! not take a hold.
+//! Decides for which directories to request a write delegation (hold). A delegation costs one write, and its
+//! lease a few more, so a single change does not trigger a request.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,26 +10,28 @@ use eggs_proto::{InodeId, ShardId};
 use super::holder::ShardHolder;
 use super::{Holds, REMEMBERED_MAX, scope};
 
-/// A directory is held once it has had this many changes within [`BURST`].
+/// A write delegation is requested for a directory once it has had this many changes within [`BURST`].
 const CHANGES_BEFORE: u32 = 3;
 const BURST: Duration = Duration::from_secs(1);
-/// Maximum number of shards on which directories are held at the same time.
+/// Maximum number of shards on which the client has write delegations at the same time.
 const HOLDERS_MAX: usize = 32;
 /// Maximum number of directories that are remembered as created by this client. Beyond it, all are forgotten.
 const OWN_MAX: usize = 1 << 16;
 
-/// The key under which changes are counted.
+/// The directory, or group of directories, for which recent changes are counted to decide whether to request
+/// a write delegation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum ActivityKey {
     Directory(InodeId),
-    /// All directories that this client created on a shard, counted together. git fills 256 directories in
-    /// turn, each of them slowly.
+    /// All directories that this client created on a shard, counted together. Counting them separately would
+    /// miss git, which fills 256 directories in turn, each of them slowly.
     OwnDirectories(ShardId),
 }
 
 #[derive(Debug, Default)]
 pub(super) struct DirectoryActivity {
-    /// How many changes there were, and since when.
+    /// For each directory or group of directories, the number of recent changes and the time at which
+    /// counting began.
     changes: BTreeMap<ActivityKey, (u32, Duration)>,
     /// Directories that this client has created, and that no other client has requested.
     own: BTreeSet<InodeId>,
@@ -56,8 +58,8 @@ impl DirectoryActivity {
 }
 
 impl Holds {
-    /// Records that this client has created a directory. Other clients are unlikely to use it soon, so it is
-    /// held more readily.
+    /// Records that this client has created a directory. Other clients are unlikely to use that directory
+    /// soon, so a write delegation is requested for it more readily.
     pub fn note_own_directory(&mut self, directory: InodeId) {
         let own = &mut self.shared.activity.own;
         if own.len() >= OWN_MAX {
@@ -66,7 +68,7 @@ impl Holds {
         own.insert(directory);
     }
 
-    /// The directories in which a hold would make such changes faster.
+    /// Returns the directories in which a write delegation (hold) would make changes like `op` faster.
     pub(super) fn worth_holding(&self, op: &Op) -> Vec<InodeId> {
         let own = scope::worth_holding_if_own(op).filter(|it| self.shared.activity.own.contains(it));
         scope::worth_holding(op, self.shared.defers).chain(own).collect()
@@ -88,7 +90,8 @@ impl Holds {
         let counted =
             if is_own { ActivityKey::OwnDirectories(shard) } else { ActivityKey::Directory(directory) };
         let is_busy = self.shared.activity.count(counted, now);
-        // If the client already has a lease, taking a hold costs no more than sending a change.
+        // If the client already has a lease on this shard, requesting another write delegation costs no more
+        // than sending a change.
         let is_worth_it = is_busy || (holder.is_some() && (self.shared.defers || is_own));
         if is_worth_it && (holder.is_some() || self.holders.len() < HOLDERS_MAX) {
             let shared = &mut self.shared;

@@ -1,4 +1,5 @@
-//! The lease, the holds and the queue of a client on one shard. `jobs` sends the queued operations.
+//! A client's lease, write delegations (holds) and queue of changes on one shard. The `jobs` module sends the
+//! queued operations.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -20,8 +21,8 @@ use super::scope::{self, WriteScope};
 use super::{Change, HoldSequence, Now, Place, SharedState, Urgency};
 use crate::lease::Tenure;
 
-/// Queue limits. Beyond any of them, changes are acknowledged only once they are durable. This bounds what a
-/// crash can lose.
+/// Limits on the age, bytes and items of the queue of changes. Beyond any of these limits, changes are
+/// acknowledged only once they are durable. This bounds what a crash can lose.
 const AGE_MAX: Duration = Duration::from_secs(1);
 const BYTES_MAX: usize = 64 << 20;
 const ITEMS_MAX: usize = 8192;
@@ -31,9 +32,11 @@ const KINDS: [NewInodeKind; 4] =
 #[derive(Debug)]
 pub(super) enum HolderPhase {
     Holding,
-    /// No more requests are answered or queued. The lease ends when the queue is empty.
+    /// No more reads are answered from the cache, and no more changes are queued. The lease ends when the
+    /// queue is empty.
     Ending,
-    /// No more requests are answered or queued, and the queue is replayed without the lease.
+    /// No more reads are answered from the cache, and no more changes are queued. The changes that are
+    /// already queued are replayed as ordinary writes, without the lease.
     Late(Late),
     Over,
 }
@@ -50,7 +53,7 @@ pub(super) struct HolderQueueItem {
 #[derive(Debug)]
 pub(super) enum HolderQueueItemKind {
     Change(Box<QueuedChange>),
-    /// The operation takes or releases holds.
+    /// The operation acquires or releases write delegations (holds).
     Holds,
     Reserves(NewInodeKind),
 }
@@ -62,17 +65,20 @@ pub(super) struct QueuedChange {
     /// See [`Prediction::inode`].
     pub inode: InodeId,
     pub caller: ChangeCallerState,
-    /// The policies for storing the contents, set while they still need blocks.
+    /// The storage policies for the file's contents. Set only while the contents have yet to be written to
+    /// blocks.
     pub unstored: Option<pb::Policies>,
-    /// The operation and policies as they were before the contents were stored in blocks.
+    /// The original operation and its storage policies, saved when the contents were written to blocks, in
+    /// case they must be written again.
     pub stored_from: Option<(pb::PutSmall, pb::Policies)>,
-    /// Whether the blocks were written under the lease, which may have been long ago.
+    /// Whether the blocks were written while the lease was valid. That may have been long ago, so they may
+    /// have expired by the time the change is replayed.
     pub may_have_expired: bool,
     /// See [`Prediction::unchanged`].
     pub unchanged: Option<pb::Unchanged>,
-    /// The directory whose dead map holds the change's contents.
+    /// The directory in which the contents of this failed change were preserved as a deleted entry.
     pub buried_in: Option<InodeId>,
-    /// The empty version that the change's contents replace.
+    /// The empty placeholder file that reserved the name, and that this change's contents replace.
     pub placeholder: Option<InodeId>,
     pub bytes: usize,
     pub step: ReplayStep,
@@ -107,8 +113,8 @@ impl HolderQueueItem {
         }
     }
 
-    /// Returns whether a program relies on this change. A placeholder does not count, because it has no data
-    /// to lose.
+    /// Returns whether this change was already acknowledged to a program, which therefore relies on it. The
+    /// creation of an empty placeholder file does not count, because it has no data to lose.
     pub fn is_promised(&self) -> bool {
         let is_placeholder = matches!(&self.op, Op::PutSmall(op) if op.placeholder);
         !is_placeholder && self.change().is_some_and(|change| change.caller == ChangeCallerState::Answered)
@@ -126,7 +132,7 @@ impl HolderQueueItem {
     }
 }
 
-/// Reserved ids of one kind.
+/// The inode ids that the shard has reserved for this client, for one kind of new inode.
 #[derive(Debug, Default)]
 pub(super) struct ReservedInodeIds {
     pub ranges: VecDeque<Range<u64>>,
@@ -136,13 +142,13 @@ pub(super) struct ReservedInodeIds {
 #[derive(Debug)]
 pub(super) struct ShardHolder {
     pub shard: ShardId,
-    /// The sequence at which this holder was created, which distinguishes its jobs from the jobs of earlier
-    /// holders.
+    /// The sequence number at which this per-shard state (holder) was created. It distinguishes this holder's
+    /// background jobs from the jobs of earlier holders for the same shard.
     pub began: HoldSequence,
     pub token: u64,
     pub phase: HolderPhase,
     pub lease: Option<(u64, Tenure)>,
-    /// The version of the most recent recalls that were received.
+    /// The version of the latest list of delegation recalls that was received from the shard.
     pub seen: u64,
     pub running: BTreeSet<HolderJobKind>,
     pub known: NameCache,
@@ -150,21 +156,25 @@ pub(super) struct ShardHolder {
     pub queue: VecDeque<HolderQueueItem>,
     pub bytes: usize,
     pub ids: BTreeMap<usize, ReservedInodeIds>,
-    /// The placement of new directories, as last reported by the shard.
+    /// On which shard new directories are placed, as last reported by this shard.
     pub placing: pb::Placing,
-    /// The last change in the queue. `floor` is the last change before a directory was released, on which
-    /// uncached data may depend.
+    /// The sequence number of the last queued change. `floor` is the last change that was queued before a
+    /// directory's write delegation was released. Reads of uncached data wait at least for `floor`, because
+    /// they may depend on that change.
     last_change: HoldSequence,
     floor: HoldSequence,
-    /// The sequence up to which some request is waiting for the queue.
+    /// The highest sequence number that any request is waiting for. Queued items up to this number are sent
+    /// without delay.
     pub awaited: HoldSequence,
-    /// The last item that was sent.
+    /// The sequence number of the last queued item that was sent to the shard.
     pub sent: HoldSequence,
     /// The attributes that the target of the last queued hard link had before that link.
     linked: Option<pb::Attributes>,
-    /// The queued links of files in reserved places, with their names.
+    /// The files that were written to pre-reserved block locations and whose link operations are still
+    /// queued, each with its directory and name.
     pub reserved: BTreeMap<InodeId, Place>,
-    /// The time of the last change. `answered_at` is the time at which a read was last answered.
+    /// The time of the last queued change. `answered_at` is the time at which a read was last answered from
+    /// the cache.
     pub used_at: Duration,
     pub answered_at: Duration,
     pub pruned_at: Duration,
@@ -233,7 +243,8 @@ impl ShardHolder {
         self.awaited = self.awaited.max(sequence);
     }
 
-    /// Returns the cached answer, or else the last change that the read must wait for.
+    /// Returns the cached answer to a read. If the read must go to the shard, returns `Err` with the sequence
+    /// number of the last queued change that it must wait for.
     pub fn read(
         &mut self,
         op: &shard_request::Op,
@@ -295,7 +306,8 @@ impl ShardHolder {
         let result = pb::WriteResult { result: Some(result), time: at };
         let is_old = self.queue.front().is_some_and(|front| now.steady > front.queued_at + AGE_MAX);
         let is_full = is_old || self.bytes > BYTES_MAX || self.queue.len() > ITEMS_MAX;
-        // A `LinkEden` always waits, because only its writer has the contents and could store them again.
+        // A `LinkEden` (linking a file whose blocks were already written) is acknowledged only once it is
+        // durable, because only its writer has the contents and could store them again.
         let waits = !defers || is_full || matches!(op, Op::LinkEden(_));
         let bytes = if let Op::PutSmall(op) = &op { op.bytes.len() } else { 0 };
         let caller = if waits { ChangeCallerState::Waits } else { ChangeCallerState::Answered };
@@ -336,7 +348,7 @@ impl ShardHolder {
         Change::Awaited(sequence)
     }
 
-    /// Runs a predictor for the change with this sequence and time.
+    /// Calls `predict` with a predictor for the change that has this sequence number and cluster time.
     pub fn predict<T>(
         &mut self,
         (sequence, at): (HoldSequence, u64),
@@ -360,15 +372,16 @@ impl ShardHolder {
         })
     }
 
-    /// The last item, if it is a link that was not sent, and that no request waits for.
+    /// Returns the last queued item, if it is a hard link that has not been sent and that no request is
+    /// waiting for.
     pub fn unseen_link(&self) -> Option<&HolderQueueItem> {
         let last = self.queue.back().filter(|item| matches!(item.op, Op::HardLink(_)))?;
         (last.sequence > self.awaited.max(self.sent)).then_some(last)
     }
 
-    /// Turns a queued hard link into a move if `op` unlinks its source. git and mail servers move a file with
-    /// a link followed by an unlink. If nothing came between the two, the file then needs no anchor. Returns
-    /// the result of the unlink.
+    /// Turns a queued hard link into a move if `op` unlinks the link's source. git and mail servers move a
+    /// file with a link followed by an unlink. If nothing came between the two, a move avoids creating the
+    /// hidden directory (anchor) that a hard-linked file needs. Returns the result of the unlink.
     pub fn turn_link_into_move(&mut self, op: &Op, now: Now) -> Option<pb::WriteResult> {
         let Op::Unlink(unlink) = op else { return None };
         let Some(&HolderQueueItem { sequence, op: Op::HardLink(ref link), .. }) = self.unseen_link() else {
@@ -413,7 +426,7 @@ impl ShardHolder {
         }
     }
 
-    /// Queues an operation on the lease itself, to be sent immediately.
+    /// Queues an operation that manages the lease rather than changing files, to be sent immediately.
     fn control(
         &mut self,
         op: Op,
@@ -453,7 +466,8 @@ impl ShardHolder {
         self.floor = self.last_change;
     }
 
-    /// Releases all holds gracefully, after the queue has been sent.
+    /// Releases all write delegations (holds) on this shard gracefully, after the queued changes have been
+    /// sent.
     pub fn retire(&mut self) {
         if matches!(self.phase, HolderPhase::Holding) {
             self.phase = HolderPhase::Ending;
@@ -462,7 +476,8 @@ impl ShardHolder {
         }
     }
 
-    /// Releases all holds and switches to replay, because the queue might not apply as predicted.
+    /// Releases all write delegations (holds) on this shard, and switches to replaying the queued changes as
+    /// ordinary writes, because they might no longer apply as predicted.
     pub fn go_late(&mut self) {
         self.retire();
         if matches!(self.phase, HolderPhase::Ending) {
@@ -479,7 +494,8 @@ impl ShardHolder {
         }
     }
 
-    /// Prepares for a write that is not queued, and returns the last change that it must wait for.
+    /// Prepares the cache for a write that bypasses the queue, and returns the sequence number of the last
+    /// queued change that the write must wait for.
     pub fn make_way(&mut self, scope: &WriteScope, now: Duration, shared: &mut SharedState) -> HoldSequence {
         match scope {
             WriteScope::Nothing => return HoldSequence::default(),

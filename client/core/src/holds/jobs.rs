@@ -18,24 +18,26 @@ use crate::lease::Tenure;
 /// How long a change that no request is waiting for stays queued, so that it can be batched with later
 /// changes.
 const BATCH_DELAY: Duration = Duration::from_millis(20);
-/// The holder ends its lease after this long without a change or a read served from memory.
+/// The client ends its write delegation lease on a shard after this long without queueing a change or serving
+/// a read from the cache.
 const IDLE_FOR: Duration = Duration::from_secs(2);
 /// Reads keep the lease alive for at most this long after the last change, because every renewal is written
 /// to the shard's log.
 const READ_FOR: Duration = Duration::from_secs(20);
-/// Maximum number of operations in one write. At most `BATCH_HOLDS` of them may take holds, because each of
-/// those lists a directory.
+/// Maximum number of operations in one write. At most `BATCH_HOLDS` of them may acquire write delegations
+/// (holds), because each such operation lists a directory.
 const BATCH_OPS: usize = 256;
 const BATCH_HOLDS: usize = 8;
 /// Approximate limit on the bytes of file contents whose blocks are written in one job.
 const STORE_BYTES: usize = 8 << 20;
 const PAGE_ENTRIES: u32 = 1024;
-/// Maximum number of cached names. Above this limit, the holder retires and a new one starts with an empty
-/// cache.
+/// Maximum number of cached names for one shard. Above this limit, the client releases its write delegations
+/// on that shard and starts again with an empty cache.
 const NAMES_MAX: usize = 1 << 18;
 const AWAIT_MS: u32 = 4000;
 
-/// The kind of a job. A holder runs at most one job of each kind at a time.
+/// The kind of a background request (job). At most one job of each kind runs at a time for each shard's write
+/// delegations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum HolderJobKind {
     Lease,
@@ -61,9 +63,10 @@ pub(super) enum JobPurpose {
     },
     /// Sends the given number of items from the front of the queue.
     Batch(usize),
-    /// Replays the first item of the queue as an ordinary write.
+    /// Replays the first queued change as an ordinary write, without the lease.
     Late,
-    /// Saves the contents of the first queued item in a dead map on the given shard.
+    /// Preserves the contents of the first queued change, which has failed, as a deleted entry in a directory
+    /// on the given shard.
     Burial(ShardId),
 }
 
@@ -120,7 +123,8 @@ pub enum Patience {
 pub struct Unstored {
     pub files: Vec<pb::PutSmall>,
     pub policies: pb::Policies,
-    /// The token for the write that creates the files.
+    /// The client's token, which lets the write that creates the files bypass the client's own write
+    /// delegations.
     pub token: u64,
     pub queue: Option<pb::Queue>,
     /// Whether to retry for a few seconds when there is no free space, since disks may be restarting.
@@ -152,8 +156,8 @@ impl Done {
     }
 }
 
-/// Returns whether a write was rejected because another client holds the directory or a transaction has
-/// locked the name.
+/// Returns whether a write was rejected because another client has a write delegation for the directory, or a
+/// transaction has locked the name.
 pub(super) fn is_busy(result: &pb::WriteResult) -> bool {
     let code = refusal(result).and_then(|error| ShardError::from_code(error.code));
     matches!(code, Some(ShardError::Busy | ShardError::Locked))
@@ -292,8 +296,8 @@ impl ShardHolder {
         Some((JobPurpose::Page(inode, directory.since), Work::Read(shard_request::Op::List(list))))
     }
 
-    /// Returns the queued items whose contents still need blocks. Without the lease, only the first item is
-    /// considered, because a file's directory must exist first.
+    /// Returns the queued items whose contents have yet to be written to blocks. When the queue is replayed
+    /// without the lease, only the first item is considered, because a file's directory must exist first.
     fn to_store(&self) -> impl Iterator<Item = &HolderQueueItem> {
         let ahead = if matches!(self.phase, HolderPhase::Late(_)) { 1 } else { 4 * BATCH_OPS };
         self.queue.iter().take(ahead).filter(|item| is_unstored(item))
@@ -329,8 +333,8 @@ impl ShardHolder {
         let mut queued = Vec::new();
         let mut holds = 0;
         let mut patience = Patience::Usual;
-        // Hold back a recent hard link at the end of the queue, because an unlink may still turn it into a
-        // move.
+        // Delay sending a recent hard link at the end of the queue, because a following unlink may still turn
+        // it into a move.
         let link =
             self.unseen_link().filter(|link| self.queue.len() > 1 && now < link.queued_at + BATCH_DELAY);
         let count = BATCH_OPS.min(self.queue.len() - usize::from(link.is_some()));
@@ -385,7 +389,8 @@ impl ShardHolder {
                 self.on_queue_reply(results, now, shared);
             }
             (JobPurpose::Late | JobPurpose::Burial(_), done) => self.on_replay_reply(done, shared),
-            // If this holder cannot receive recalls, other clients would wait forever.
+            // Release the write delegations if their recalls cannot be received, because other clients would
+            // otherwise wait forever.
             (JobPurpose::Recalls, _) => self.retire(),
             (JobPurpose::Store { .. } | JobPurpose::Batch(_), _) => self.go_late(),
         }
@@ -401,7 +406,8 @@ impl ShardHolder {
             }
             // The lease was never granted, so nothing has been predicted yet.
             (_, None) => (self.phase, shared.paused_until) = (HolderPhase::Over, now + HOLD_PAUSE),
-            // The release of a hold is overdue. The lease continues if the release is sent in time (HO-6).
+            // The shard refused the renewal because the release of a recalled write delegation is overdue.
+            // The lease continues if that release is sent in time (HO-6).
             _ if result.is_some_and(is_busy) => {}
             (Some(_), Some(_)) => self.go_late(),
             (None, Some(_)) => {}

@@ -1,8 +1,9 @@
-//! A holder's cache of the directories that it holds, including the effects of all queued changes.
+//! A client's cache of the directories for which it has write delegations (holds), including the effects of
+//! all queued changes.
 //!
-//! Only the holder changes a held directory, and each of its changes leaves an entry in this cache. A listing
-//! page or a lookup may therefore date from any time since the hold was granted: it only adds names that have
-//! no entry.
+//! Only this client changes a delegated directory, and each of its changes leaves an entry in this cache. A
+//! listing page or a lookup may therefore date from any time since the delegation was granted, because such a
+//! reply only adds names that have no cache entry.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -20,11 +21,11 @@ const MISSES_FOR_A_PAGE: u32 = 16;
 /// Maximum number of names to cache from listings and lookups of one directory. Further names are looked up
 /// one by one.
 const LISTED_MAX: usize = 1 << 16;
-/// How long file attributes are cached if holds do not cover files. They are then only kept for the calls
-/// that follow a change.
+/// How long file attributes are cached if a directory's write delegation does not cover the attributes of its
+/// files. The attributes are then kept only for the calls that immediately follow a change.
 pub(super) const FILES_KNOWN_FOR: Duration = Duration::from_secs(1);
-/// Maximum number of cached file attributes (about 15 MiB) if holds cover files. Above this limit, older
-/// entries are dropped.
+/// Maximum number of cached file attributes (about 15 MiB) if write delegations also cover the attributes of
+/// files. Above this limit, older entries are dropped.
 const FILES_MAX: usize = 1 << 15;
 /// Number of inline files whose contents are cached, so that `echo >>` and a compiler's next step need no
 /// request.
@@ -35,7 +36,8 @@ pub(super) enum CachedName {
     Present {
         target: InodeId,
         created_at: u64,
-        /// Whether the file is a placeholder, or `None` if that is unknown. Only listings report it.
+        /// Whether the file is an empty placeholder that reserves the name, or `None` if that is unknown.
+        /// Only listings report this flag.
         is_placeholder: Option<bool>,
     },
     Absent,
@@ -56,7 +58,7 @@ impl CachedName {
         }
     }
 
-    /// Returns the inode that the name points to, unless it is a hard link.
+    /// Returns the inode that the name points to, or `None` if the name is absent, unknown or a hard link.
     pub fn plain(self) -> Option<InodeId> {
         match self {
             CachedName::Present { target, .. } if !target.is_link() => Some(target),
@@ -69,7 +71,7 @@ impl CachedName {
 /// exist.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum ListingProgress {
-    /// The hold has not been granted yet.
+    /// No part of the directory has been listed, because the write delegation has not been granted yet.
     Nothing,
     Until(Bytes),
     All,
@@ -80,10 +82,12 @@ pub(super) struct CachedDirectory {
     /// The cached names, each with the sequence of its last change.
     pub names: BTreeMap<Bytes, (CachedName, HoldSequence)>,
     pub listed: ListingProgress,
-    /// The sequence at which the hold was requested or, once it is granted, at which it was granted.
+    /// The sequence number at which the directory's write delegation was granted or, until then, at which it
+    /// was requested.
     pub since: HoldSequence,
     pub policies: pb::Policies,
-    /// The areas that the directory belongs to. They do not change while the directory is held.
+    /// The access areas (trees with grants) that the directory belongs to. They do not change while the
+    /// client has the directory's write delegation.
     pub areas: Vec<u64>,
     misses: u32,
 }
@@ -129,7 +133,8 @@ pub(super) struct CachedInode {
     pub made: HoldSequence,
     pub changed: HoldSequence,
     pub changed_at: Duration,
-    /// Whether this client created the inode, in which case no other version continues it.
+    /// Whether this client created the inode, in which case no other file version has been created by
+    /// appending to it.
     pub is_own: bool,
 }
 
@@ -140,8 +145,8 @@ pub(super) struct NameCache {
     pub wanted_pages: BTreeSet<InodeId>,
     /// Contents of the most recently written inline files.
     pub recent: VecDeque<(InodeId, Bytes)>,
-    /// Sequence of the last change to a file that has no entry in `inodes`. Replies to earlier requests may
-    /// be stale.
+    /// Sequence number of the last change to any file that has no entry in `inodes`. File attributes in
+    /// replies to earlier requests may be stale.
     unrecorded: HoldSequence,
 }
 
@@ -167,7 +172,7 @@ impl NameCache {
         self.inodes.get(&inode).map_or_else(HoldSequence::default, |inode| inode.changed)
     }
 
-    /// Returns the areas of a held directory.
+    /// Returns the access areas (trees with grants) that a delegated directory belongs to.
     pub fn areas(&self, directory: u64) -> Vec<u64> {
         self.directories.get(&InodeId(directory)).map(|held| held.areas.clone()).unwrap_or_default()
     }
@@ -193,8 +198,8 @@ impl NameCache {
             }
             (Op::Walk(walk), Reply::Walk(reply)) if walk.at == 0 => {
                 self.merge(&mut reply.attributes, asked, shared);
-                // Skip replies that depend on the outcome of a transaction, which has not been applied to the
-                // directory yet.
+                // Do not cache a lookup that assumed the outcome of a transaction, because that outcome has
+                // not been applied to the directory yet.
                 let is_plain =
                     walk.moved.is_empty() && walk.not_moved.is_empty() && walk.exchanged.is_empty();
                 if is_plain && let [name] = &walk.components[..] {
@@ -218,7 +223,7 @@ impl NameCache {
         self.learn_entry(place, found, reply.attributes.as_ref(), asked, shared);
     }
 
-    /// Caches the result of looking up a name in a held directory, unless the name has changed since the
+    /// Caches the result of looking up a name in a delegated directory, unless the name has changed since the
     /// request was sent.
     fn learn_entry(
         &mut self,
@@ -251,8 +256,8 @@ impl NameCache {
         }
     }
 
-    /// Caches the attributes of a file in a held directory, unless they have changed since the request was
-    /// sent.
+    /// Caches the attributes of a file in a delegated directory, unless they have changed since the request
+    /// was sent.
     pub fn learn_file(&mut self, found: &pb::Attributes, asked: HoldSequence, shared: &SharedState) {
         let inode = InodeId(found.inode);
         let is_current =
@@ -262,15 +267,17 @@ impl NameCache {
         }
     }
 
-    /// Reconciles the attributes in a reply with the cache. Cached attributes take precedence. Otherwise, the
-    /// attributes of a held directory are cached, unless it has changed since the request was sent.
+    /// Reconciles the attributes in a reply with the cache. If the inode has cached attributes, they replace
+    /// the reply's. Otherwise, if the inode is a delegated directory, the reply's attributes are cached,
+    /// unless the directory has changed since the request was sent.
     pub fn merge(&mut self, found: &mut Option<pb::Attributes>, asked: HoldSequence, shared: &SharedState) {
         let Some(found) = found else { return };
         let inode = InodeId(found.inode);
         let Some(directory) = self.directories.get(&inode).filter(|it| it.listed != ListingProgress::Nothing)
         else {
             if let Some(attributes) = self.attributes(inode) {
-                // The janitor and readers change these fields without recalling the hold.
+                // Keep these fields from the reply, because the janitor and readers change them without
+                // recalling the write delegation.
                 let pb::Attributes { held_until, in_use_until, written_until, own_size, .. } = *found;
                 *found = pb::Attributes {
                     held_until,
@@ -330,8 +337,8 @@ impl NameCache {
         self.inodes.remove(&inode);
     }
 
-    /// Evicts files that have no queued changes, unless a hold covers them and the cache is not full. `front`
-    /// is the sequence of the first queued item.
+    /// Evicts the attributes of files that have no queued changes, unless a write delegation covers those
+    /// attributes and the cache is not full. `front` is the sequence number of the first queued item.
     pub fn prune(&mut self, front: Option<HoldSequence>, covers_files: bool, now: Duration) {
         let keeps_files = covers_files && self.inodes.len() <= FILES_MAX;
         self.inodes.retain(|inode, known| {

@@ -21,7 +21,8 @@ const PERMISSIONS: u32 = 0o7777;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum NewInodeKind {
     Inline,
-    /// A file with blocks, which uses its id before it gets its name.
+    /// A file whose contents are stored in blocks. Its id is used when the blocks are written, which is
+    /// before the file is linked under its name.
     WithBlocks,
     Directory,
     Symlink,
@@ -43,7 +44,8 @@ pub(super) struct Prediction {
     pub result: Written,
     /// The inode that the change creates or, if it creates none, the inode that it modifies.
     pub inode: InodeId,
-    /// The precondition for replaying the change late, if the operation has no field of its own for that.
+    /// The precondition to check if the change is replayed after the lease has ended. Set only if the
+    /// operation has no precondition field of its own.
     pub unchanged: Option<pb::Unchanged>,
 }
 
@@ -89,7 +91,7 @@ struct InheritedAttributes {
 
 impl Predictor<'_> {
     /// Predicts the result of `op` and updates the cache. Returns `None` and changes nothing if `op` cannot
-    /// be predicted. May add a precondition to `op`, in case it is replayed late.
+    /// be predicted. May add a precondition to `op`, in case `op` is replayed after the lease has ended.
     pub fn of(&mut self, op: &mut Op) -> Option<Prediction> {
         match op {
             Op::PutSmall(op) => self.put(op),
@@ -137,14 +139,15 @@ impl Predictor<'_> {
         if kind == NewInodeKind::Inline && !op.bytes.is_empty() {
             self.known.keep_contents(inode, &op.bytes);
         }
-        // Fix the mtime in the operation, so that a late replay keeps the mtime that programs have already
-        // seen.
+        // Store the mtime in the operation, so that a replay after the lease has ended keeps the mtime that
+        // programs have already seen.
         op.attributes = Some(pb::NewAttributes { mtime: given.mtime.or(Some(self.at)), ..given });
         Some(prediction)
     }
 
-    /// Predicts the attributes of a version that consists of pieces, except for its id and the time of its
-    /// write. Such a version is not queued, because only the shard knows whether its lenders still exist.
+    /// Predicts the attributes of a file version that is composed of shared ranges (pieces), except for its
+    /// id and the time of its write. Such a version is not queued, because only the shard knows whether the
+    /// source files of those ranges still exist.
     pub fn version_with_pieces(&mut self, op: &pb::PutSmall) -> Option<pb::Attributes> {
         let pieces = op.pieces.as_ref().filter(|pieces| pieces.hole_bytes == 0)?;
         let sum = crc::join(pieces.pieces.iter().map(|piece| Crc::new(piece.crc, piece.size)));
@@ -155,8 +158,9 @@ impl Predictor<'_> {
         Some(pb::Attributes { own_size: Some(op.bytes.len() as u64), ..attributes })
     }
 
-    /// Predicts the linking of an eden file. This is only possible for a file written to reserved places,
-    /// because only then does the operation carry the attributes.
+    /// Predicts the result of linking an unfinished (eden) file into a directory. This is only possible for a
+    /// file that was written to pre-reserved block locations, because only then does the operation carry the
+    /// attributes.
     fn link_eden(&mut self, op: &pb::LinkEden) -> Option<Prediction> {
         let is_plain = op.pieces.is_none()
             && op.not_after == 0
@@ -198,8 +202,8 @@ impl Predictor<'_> {
         let old = known.attributes.as_ref()?;
         let or_else = |value: u64, other: u64| if value == 0 { other } else { value };
         let grows = file.appends && old.size <= file.size;
-        // The shard allows only one file to continue a version, and an undeleted version may already have
-        // been continued.
+        // Predict an append only to a version that this client created. The shard allows only one new version
+        // to extend a given version, and an undeleted version may already have been extended.
         if or_else(old.identity, old.inode) != file.more.identity || (grows && !known.is_own) {
             return None;
         }
@@ -240,8 +244,8 @@ impl Predictor<'_> {
         inherited_attributes: Option<InheritedAttributes>,
     ) -> Prediction {
         self.make(self.file_attributes(inode, file, inherited_attributes));
-        // In these cases, whether the result is a placeholder depends on the shard's level and on the
-        // replaced file.
+        // In these cases, whether the new file is a placeholder depends on the shard's feature level and on
+        // the replaced file.
         let is_unsure = file.more.scratch || (file.is_placeholder && inherited_attributes.is_some());
         let is_placeholder = (!is_unsure).then_some(file.is_placeholder);
         self.set(
@@ -251,8 +255,8 @@ impl Predictor<'_> {
         );
         let replaced = inherited_attributes.map(|inherited_attributes| inherited_attributes.replaced);
         match replaced {
-            // Saving over a file does not change the times of its directory, but a listing must wait for the
-            // change.
+            // Saving over a file does not change the timestamps of its directory. Still record the change on
+            // the directory, so that a listing waits for it.
             Some(old) => {
                 self.change(InodeId(file.directory));
                 self.change(old).attributes = None;
@@ -323,9 +327,11 @@ impl Predictor<'_> {
 
     fn rmdir(&mut self, op: &pb::LocalRmdir) -> Option<Prediction> {
         let inode = self.known.name(op.parent, &op.name).plain().filter(|target| target.0 == op.target)?;
-        // The directory's recorded parent differs while it is being moved.
+        // Predict the removal only if the directory's recorded parent matches. The recorded parent differs
+        // while the directory is being moved.
         self.known.attributes(inode).filter(|attributes| attributes.parent == Some(op.parent))?;
-        // Not every caller may remove a directory that has policies.
+        // Leave a directory that has policies to the shard, because not every caller may remove such a
+        // directory.
         let is_plain = |directory: &&CachedDirectory| directory.policies == pb::Policies::default();
         self.known.directories.get(&inode).filter(is_plain).filter(|directory| directory.is_empty())?;
         self.known.directories.remove(&inode);
@@ -385,9 +391,11 @@ impl Predictor<'_> {
         let inode = InodeId(op.inode);
         let at = self.at;
         let mut xattrs = self.known.attributes(inode).filter(|_| is_plain)?.xattrs.clone();
-        // The shard revises a file's notes (extended attributes other than ACLs) when its time changes.
+        // Leave a file with extended attributes other than ACLs (notes) to the shard, which updates those
+        // attributes when the file's timestamp changes.
         let has_notes = !inode.is_directory() && xattrs.iter().any(|xattr| !acl::is_acl(&xattr.name));
-        // A late replay can only require that an ACL is absent (HO-8), so replacing an ACL cannot be queued.
+        // Replacing an existing ACL cannot be queued. If the change were replayed after the lease had ended,
+        // its precondition could only require that the ACL is absent (HO-8).
         let replaces_acl = op.set_xattrs.iter().any(|new| xattrs::find(&xattrs, &new.name).is_ok());
         if has_notes || replaces_acl {
             return None;
@@ -473,8 +481,8 @@ impl Predictor<'_> {
 /// ACL does not slow down every creation below it. Other extended attributes may be long, or may have a
 /// meaning for the shard.
 fn has_only_short_acls(xattrs: &[pb::ExtendedAttribute]) -> bool {
-    /// Maximum size of an ACL, about 60 entries. The limit is needed because the queue accounts for contents
-    /// but not for attributes.
+    /// Maximum size of an ACL in a queued change, about 60 entries. The limit is needed because the queue's
+    /// size limit counts file contents but not attributes.
     const ACL_BYTES_MAX: usize = 512;
     xattrs.is_sorted_by(|one, next| one.name < next.name)
         && xattrs.iter().all(|xattr| acl::is_acl(&xattr.name) && xattr.value.len() <= ACL_BYTES_MAX)

@@ -1,12 +1,13 @@
-//! Replays the rest of a queue after its lease has ended or one of its changes was rejected (HO-4).
+//! Replays the rest of a queue of delegated changes after its lease has ended or one of its changes was
+//! rejected (HO-4).
 //!
 //! Other clients may have changed the directories in the meantime, so each change is sent as an ordinary
 //! write with a precondition (HO-8). New inodes get different ids than programs have seen, and later changes
 //! are rewritten to use the real ids.
 //!
 //! Once a change that was acknowledged to a program fails, all later changes fail too, because any of them
-//! may depend on it (HO-7). The contents of each failed change are saved in the dead map (see `burial`), and
-//! its empty placeholder is removed.
+//! may depend on it (HO-7). The file contents of each failed change are preserved as a deleted entry (see
+//! `burial`), and the empty placeholder that reserved the file's name is removed.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -24,14 +25,17 @@ use super::{Failure, Halt, SharedState, burial};
 /// The next step in replaying a change.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum ReplayStep {
-    /// Look up the old name of a rename first, because renames have no precondition below level 4.
+    /// Look up the old name of a rename first, because renames have no precondition below feature level 4.
     Verify,
     Apply,
-    /// Another client has created a directory with the same name. Look it up and use it instead of ours.
+    /// Another client has created a directory with the same name. Look that directory up, and use it instead
+    /// of the one that this change would have created.
     Find(pb::Error),
-    /// The change has failed. Save its contents in the dead map.
+    /// The change has failed. Preserve its file contents as a deleted entry, from which they can be
+    /// undeleted.
     Bury(pb::Error),
-    /// The change has failed and saving its contents is finished. Remove its placeholder.
+    /// The change has failed, and the attempt to preserve its contents is finished. Remove the empty
+    /// placeholder file that reserved its name.
     Remove(pb::Error),
 }
 
@@ -41,8 +45,8 @@ pub(super) struct Late {
     missing: BTreeSet<InodeId>,
     /// The error that all later changes get once a change has failed.
     stopped: Option<pb::Error>,
-    /// Whether saving contents in the dead map has failed before, in which case later attempts do not wait
-    /// for free space.
+    /// Whether an attempt to preserve a failed change's contents as a deleted entry has already failed. If
+    /// so, later attempts do not wait for free space.
     has_lost_contents: bool,
 }
 
@@ -78,7 +82,8 @@ fn creates_inode(op: &Op) -> bool {
     matches!(op, Op::PutSmall(_) | Op::LinkEden(_) | Op::LocalMkdir(_))
 }
 
-/// Returns whether `error` means that the name points to something other than what the holder saw.
+/// Returns whether `error` means that the name now points to something other than what this client had
+/// cached.
 fn is_taken(error: &pb::Error) -> bool {
     matches!(
         ShardError::from_code(error.code),
@@ -103,16 +108,19 @@ fn is_loss(item: &HolderQueueItem, error: &pb::Error, defers: bool) -> bool {
     let is_answered = item.change().is_some_and(|change| change.caller == ChangeCallerState::Answered);
     is_answered
         && match &item.op {
-            // Nothing is lost if the target is already deleted, or if something newer has its name.
+            // A failed removal is not a loss if its target is already deleted, or if a newer file or
+            // directory has the name.
             Op::Unlink(_) | Op::LocalRmdir(_) => !is_missing(error) && !is_taken(error),
-            // Unless changes are deferred, closing the placeholder's file waits for the shard.
+            // Unless changes are acknowledged before they are durable (deferred), a failed placeholder is not
+            // a loss, because closing its file waits for the shard.
             Op::PutSmall(op) if op.placeholder => defers && !is_taken(error),
             _ => true,
         }
 }
 
-/// Prepares the contents of `item` for saving in another directory, which may be on another shard and
-/// accessible to more users.
+/// Prepares the contents of `item` to be preserved in another directory. That directory may be on another
+/// shard, so the blocks are written again. It may also be accessible to more users, so the mode is restricted
+/// to the owner.
 fn leave_directory(item: &mut HolderQueueItem) {
     item.store_again();
     if let Op::PutSmall(pb::PutSmall { attributes: Some(attributes), .. }) = &mut item.op {
@@ -121,7 +129,8 @@ fn leave_directory(item: &mut HolderQueueItem) {
 }
 
 impl ShardHolder {
-    /// Fails items at the front of the queue until it reaches one that may be applied.
+    /// During a replay, fails the items at the front of the queue that must be skipped, until an item is
+    /// reached that may be applied.
     pub(super) fn skip_late(&mut self, now: Duration, shared: &mut SharedState) {
         while let Some(error) = self.reason_to_skip() {
             self.give_up(error, shared);
@@ -205,13 +214,15 @@ impl ShardHolder {
     }
 
     /// Builds the write for replaying a change, with its preconditions. A change whose caller is still
-    /// waiting is not older than the changes of other clients, so it gets no extra preconditions.
+    /// waiting gets no extra preconditions, because it was never acknowledged and so does not count as older
+    /// than other clients' changes.
     fn with_conditions(&self, mut op: Op, change: &QueuedChange, shared: &SharedState) -> pb::Write {
         let is_answered = change.caller == ChangeCallerState::Answered;
         if let Op::PutSmall(op) = &mut op
             && op.placeholder
         {
-            // The later versions of the placeholder refer to this identity.
+            // Keep the predicted inode id as the file's identity (the id that all its versions share),
+            // because the queued versions that replace this placeholder refer to that id.
             op.more.get_or_insert_default().identity = change.inode.0;
         }
         if let Op::PutSmall(pb::PutSmall { expected: 0, replace, .. })
@@ -282,7 +293,8 @@ impl ShardHolder {
         }
     }
 
-    /// Handles the rejection of the first item's write or blocks. Tries a fallback, if there is one.
+    /// Handles a rejection while the first queued item is replayed, either of its write or of its blocks.
+    /// Tries a fallback, if there is one.
     pub(super) fn on_late_refusal(&mut self, error: pb::Error, shared: &mut SharedState) {
         let Some(item) = self.queue.front_mut() else { return };
         let (directory, _) = item.place();
@@ -305,7 +317,8 @@ impl ShardHolder {
         }
     }
 
-    /// Fails the first queued item permanently. Acknowledged contents are first saved in the dead map.
+    /// Fails the first queued item permanently. If the item has file contents that were acknowledged to a
+    /// program, they are first preserved as a deleted entry.
     fn give_up(&mut self, error: pb::Error, shared: &mut SharedState) {
         let Some(item) = self.queue.front_mut() else { return };
         let (directory, _) = item.place();

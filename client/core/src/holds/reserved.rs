@@ -1,4 +1,4 @@
-//! Queued links of files that were written to reserved places (ADR 0064).
+//! Queued operations that link files whose blocks were written to pre-reserved locations (ADR 0064).
 //!
 //! A reservation may be stale, so the shard may reject such a link even though it was predicted to succeed.
 //! The file's writer waits for the result and then writes the file again. No open and no other change depends
@@ -14,7 +14,8 @@ use super::{SharedState, scope};
 use crate::reservations::is_outdated;
 
 impl ShardHolder {
-    /// Returns whether `op` affects the name or the file of a queued link that uses a reservation.
+    /// Returns whether `op` affects the name or the inode of a file whose link is still queued and whose
+    /// blocks were written to pre-reserved locations.
     pub(super) fn relies_on_reserved(&self, op: &Op) -> bool {
         if self.reserved.is_empty() {
             return false;
@@ -27,8 +28,8 @@ impl ShardHolder {
         matches!(answer, Reply::Walk(walk) if self.reserved.contains_key(&InodeId(walk.inode)))
     }
 
-    /// Removes the first item from the queue if `result` reports that its reservation is stale. Returns
-    /// whether the item was removed.
+    /// Removes the first item from the queue if `result` reports that the item's reservation of block
+    /// locations is stale. Returns whether the item was removed.
     pub(super) fn drop_outdated(&mut self, result: &pb::WriteResult, shared: &mut SharedState) -> bool {
         let Some(change) = self.queue.front().and_then(HolderQueueItem::change) else { return false };
         if !self.reserved.contains_key(&change.inode) || !refusal(result).is_some_and(is_outdated) {

@@ -1,5 +1,5 @@
-//! Determines what a write may change, which decides what the write must wait for and what a holder must
-//! invalidate.
+//! Determines what a write may change. This decides which queued changes the write must wait for, and what
+//! must be invalidated in the cache of delegated directories.
 
 use bytes::Bytes;
 use eggs_proto::pb::crossdir_request;
@@ -9,14 +9,16 @@ use eggs_proto::{InodeId, acl, pb};
 use super::Place;
 
 pub(super) enum WriteScope {
-    /// The write changes nothing that a holder caches, and depends on nothing in the queue.
+    /// The write changes nothing that is cached under a write delegation, and depends on no queued change.
     Nothing,
-    /// The write changes nothing that a holder caches, but the given directory must exist.
+    /// The write changes nothing that is cached under a write delegation, but the given directory must exist
+    /// first.
     Beside(InodeId),
     /// The write may change these names, their directories and their targets. An empty name stands for the
     /// attributes of its inode.
     Names(Vec<Place>),
-    /// The write changes how a directory stores and places new files and directories.
+    /// The write changes a directory's rules for how new files are stored and where new subdirectories are
+    /// placed.
     Rules(InodeId),
     /// After the write, other clients rely on everything that this client did before it, for example when it
     /// releases a lock.
@@ -94,8 +96,9 @@ pub(super) fn removes(op: &Op) -> bool {
     )
 }
 
-/// Returns the directories in which a hold would speed up operations like `op`. Unless changes are deferred,
-/// a hold only saves the lookup of a new name.
+/// Returns the directories in which a write delegation (hold) would speed up operations like `op`. Unless
+/// changes are acknowledged before they are durable (`defers`), a delegation only saves the lookup of a new
+/// name.
 pub(super) fn worth_holding(op: &Op, defers: bool) -> impl Iterator<Item = InodeId> {
     let directories = match op {
         Op::PutSmall(op) if op.expected == 0 => [op.directory, 0],
@@ -109,8 +112,8 @@ pub(super) fn worth_holding(op: &Op, defers: bool) -> impl Iterator<Item = Inode
     directories.into_iter().filter(|&directory| directory != 0).map(InodeId)
 }
 
-/// Returns the directory in which a hold would speed up saving a file. Hosts often share such files (logs,
-/// for example), so this only counts for directories that this client created.
+/// Returns the directory in which a write delegation (hold) would speed up saving a file. Hosts often share
+/// such files (logs, for example), so the caller uses the result only if this client created the directory.
 pub(super) fn worth_holding_if_own(op: &Op) -> Option<InodeId> {
     match op {
         Op::PutSmall(op) if op.expected != 0 => Some(InodeId(op.directory)),
@@ -119,8 +122,8 @@ pub(super) fn worth_holding_if_own(op: &Op) -> Option<InodeId> {
     }
 }
 
-/// Returns the directories that the steps of a transaction change. If a held directory is missing from the
-/// list, its hold is recalled, which only takes longer.
+/// Returns the directories that the steps of a transaction change. If a delegated directory is missing from
+/// the list, the shard recalls its write delegation, so the omission only costs time.
 pub fn of_transaction(op: &crossdir_request::Op) -> Vec<InodeId> {
     let directories = match op {
         crossdir_request::Op::Mkdir(op) => vec![op.parent],

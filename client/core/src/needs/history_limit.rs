@@ -1,7 +1,7 @@
-//! Defines how far a limit on history may override retention (GC-17, ADR 0078).
+//! Defines how far a quota on the size of history may override retention (GC-17, ADR 0078).
 //!
-//! A [`RetentionCutoff`] only shortens `keep` and `noncurrent` in a directory's rule. The collector therefore treats the
-//! grace period, snapshots and all other needs as usual.
+//! A [`RetentionCutoff`] only shortens `keep` and `noncurrent` in a directory's retention rule. The collector
+//! therefore respects the grace period, snapshots and all other reasons for keeping a version as usual.
 
 use eggs_proto::{InodeId, Time};
 

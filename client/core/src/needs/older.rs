@@ -1,8 +1,8 @@
 //! Finds the entry that an inode had before it was moved or undeleted.
 //!
-//! Usually that is a dead entry, and one listing finds it. However, a move between shards is acknowledged
-//! before its old name is removed, so the file can be deleted and purged while the old name is still in the
-//! living map. The name counts as dead even then.
+//! Usually that is a deleted entry, and one listing finds it. However, a move between shards is acknowledged
+//! before its old name is removed, so the file can be deleted and purged while the old name is still among
+//! the directory's current entries (the living map). The old name counts as deleted even then.
 
 use eggs_proto::InodeId;
 use eggs_proto::pb::{DeadEntry, Entry, List, ListReply};
@@ -25,7 +25,8 @@ pub struct OlderSearch {
 enum OlderSearchStep {
     Dead,
     Living,
-    /// List the dead map again, because the name may have moved there between the first two listings.
+    /// List the deleted entries again, because the old name may have been deleted between the first listing
+    /// of deleted entries and the listing of current entries.
     DeadAgain,
     Done,
 }

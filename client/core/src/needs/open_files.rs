@@ -9,11 +9,11 @@ use std::time::Duration;
 use eggs_proto::InodeId;
 use eggs_proto::limits::IN_USE;
 
-/// How long a file must be open before it is reported.
+/// How long a file must be open before the client reports it to the file's shard as in use.
 pub const REPORT_AFTER: Duration = Duration::from_secs(1);
 /// How often a client with open files calls [`OpenFiles::take_due`].
 pub const TICK: Duration = Duration::from_millis(250);
-/// Time after opening a file by which its shard should have received the report.
+/// Time after opening a file by which the file's shard should have received the report that it is open.
 pub const REPORTED_WITHIN: Duration = Duration::from_secs(2);
 
 /// The state of a file that is reported to its shard.
@@ -27,7 +27,7 @@ pub enum OpenFileReport {
 #[derive(Debug, Default)]
 pub struct OpenFiles {
     files: BTreeMap<InodeId, TrackedOpenFile>,
-    /// All files, ordered by their `report_at`.
+    /// All tracked files, ordered by the time at which their next report to the shard is due (`report_at`).
     schedule: BTreeSet<(Duration, InodeId)>,
 }
 
@@ -59,7 +59,7 @@ impl OpenFiles {
         self.schedule.insert((open.report_at, file));
     }
 
-    /// Records that one user has closed `file`. Returns whether a report is now due.
+    /// Records that one user has closed `file`. Returns whether a report to the file's shard is now due.
     pub fn close(&mut self, file: InodeId) -> bool {
         let Some(open) = self.files.get_mut(&file) else { return false };
         open.users = open.users.saturating_sub(1);
@@ -75,8 +75,8 @@ impl OpenFiles {
         false
     }
 
-    /// Adjusts the number of users that are modifying `file` by `change`. Returns whether a report is now
-    /// due.
+    /// Adjusts the number of users that are modifying `file` by `change`. Returns whether a report to the
+    /// file's shard is now due.
     pub fn count_writer(&mut self, file: InodeId, change: isize) -> bool {
         let Some(open) = self.files.get_mut(&file) else { return false };
         let was_written = open.writers > 0;
@@ -92,7 +92,7 @@ impl OpenFiles {
         self.files.get(&file).is_some_and(|open| open.writers > 0)
     }
 
-    /// Makes the next report for `file` due immediately, if the file is open.
+    /// Makes the next report about `file` to its shard due immediately, if the file is open.
     pub fn hurry(&mut self, file: InodeId) {
         let Some(open) = self.files.get_mut(&file) else { return };
         self.schedule.remove(&(open.report_at, file));
@@ -106,12 +106,14 @@ impl OpenFiles {
         unreported.map(|(&file, _)| file).collect()
     }
 
-    /// Records that `file` was reported ahead of schedule, so its close must be reported too.
+    /// Records that `file` was reported to its shard as open ahead of schedule, so its close must be reported
+    /// too.
     pub fn note_reported(&mut self, file: InodeId) {
         self.files.entry(file).and_modify(|open| open.is_reported = true);
     }
 
-    /// Sets whether `file` is withdrawn. A withdrawn file is reported as closed.
+    /// Sets whether `file` is reported to its shard as closed even though it is still open (withdrawn). This
+    /// lets a client purge a file that it still has readers for.
     pub fn set_withdrawn(&mut self, file: InodeId, is_withdrawn: bool) {
         self.files.entry(file).and_modify(|open| open.is_withdrawn = is_withdrawn);
         self.hurry(file);

@@ -1,4 +1,5 @@
-//! Ensures that a version keeps the strongest redundancy that any of its needs requires (JA-14).
+//! Ensures that a file version keeps the strongest redundancy that is required by any reason for keeping it
+//! (any need), such as a name or a snapshot (JA-14).
 //!
 //! A need requires whatever the policies at its location currently specify. Lowering the policies of a
 //! directory therefore lowers the redundancy of its files and their snapshots, but not of anything that
@@ -13,16 +14,18 @@ use eggs_proto::policy;
 use super::{Destroyer, Duty, Need};
 use crate::layout::{LayoutError, Rules, Storage};
 
-/// The parity assigned to inline bytes. They are stored in the metadata, so they are as durable as their
-/// name.
+/// The parity value that represents inline bytes. They are stored in the metadata, so they are as durable as
+/// the file's directory entry.
 const INLINE: u32 = u32::MAX;
 
-/// The redundancy that one need requires of a version.
+/// The redundancy that is required of a file version by one reason for keeping it, such as a name or a
+/// snapshot.
 #[derive(Debug, Clone, PartialEq)]
 pub struct RedundancyClaim {
     pub need: Need,
-    /// The policies at the need's location, including inherited ones. `None` if the need requires all of the
-    /// version's current redundancy, because its location is unknown or because it is a lock.
+    /// The storage policies, including inherited ones, of the directory through which the version is needed.
+    /// `None` if the version must keep all of its current redundancy, because that directory is unknown or
+    /// because a lock protects the version.
     pub policies: Option<Policies>,
 }
 
@@ -75,7 +78,8 @@ impl Redundancy {
         Some([of_span(size.clamp(1, longest))?, of_span(size.saturating_sub(1) % longest + 1)?])
     }
 
-    /// Returns whether changing from `self` to `new` loses redundancy that `asked` requires.
+    /// Returns whether changing from the redundancy `self` to `new` gives up protection that the required
+    /// redundancy `asked` includes.
     fn loses(self, new: Redundancy, asked: Redundancy) -> bool {
         // A cloud bucket provides its own redundancy, so disks without parity cannot replace it.
         let wanted = asked.parity.unwrap_or(1);
@@ -90,7 +94,7 @@ impl Redundancy {
     }
 }
 
-/// A proposal to store a version again under the policies `to`.
+/// A proposal to re-encode (restripe) a file version under the policies `to`.
 #[derive(Debug, Clone, Copy)]
 pub struct RestripeProposal<'a> {
     pub size: u64,
@@ -100,19 +104,21 @@ pub struct RestripeProposal<'a> {
 }
 
 impl RestripeProposal<'_> {
-    /// Returns whether the restripe could reduce redundancy. If not, the claims need not be checked.
+    /// Returns whether the restripe could reduce redundancy. If not, there is no need to check what
+    /// redundancy the version's names and snapshots require.
     pub fn may_weaken(&self) -> bool {
         self.harms(None)
     }
 
-    /// Returns the need that forbids the restripe, if any.
+    /// Returns the reason for keeping the version whose required redundancy the restripe would violate, if
+    /// any.
     pub fn spared_for(&self, claims: &[RedundancyClaim]) -> Option<Need> {
         first_harmed(Destroyer::Restripe, claims, |policies| self.harms(policies))
     }
 
     fn harms(&self, policies: Option<&Policies>) -> bool {
         let Some(new) = self.has.by(self.to, self.size) else { return true };
-        // Holes shorten spans, so any rule may end up applying.
+        // Check the span rules for all sizes, because holes shorten spans, so any rule may end up applying.
         let is_weaker = |rule: SpanRule| self.has.parity.is_some_and(|parity| rule.parity < parity);
         if policies.is_none() && block_rules(self.to).any(is_weaker) {
             return true;
@@ -123,8 +129,8 @@ impl RestripeProposal<'_> {
     }
 }
 
-/// Returns the need that requires a version to stay on disks, if any. `drops` returns whether the given tiers
-/// would have dropped the version from disks by now.
+/// Returns the reason why a file version must stay on disks rather than only in a bucket, if any. `drops`
+/// returns whether the given tiering policy would have dropped the version from disks by now.
 pub fn kept_on_disks_for(claims: &[RedundancyClaim], drops: impl Fn(&Tiers) -> bool) -> Option<Need> {
     let lets_go = |policies: &Policies| writes_to_bucket(policies) || drops(&Tiers::of(policies));
     first_harmed(Destroyer::Tiering, claims, |policies| !policies.is_some_and(lets_go))
@@ -139,18 +145,18 @@ fn first_harmed(
     needs.find(|&need| claims.iter().any(|claim| claim.need == need && harms(claim.policies.as_ref())))
 }
 
-/// Returns the policies for new contents that several locations need: `own`, with the layouts of the claims
-/// wherever those are stronger.
+/// Returns the storage policies for new contents that are needed in several directories. The result is `own`,
+/// but uses the layouts from the policies in `claims` wherever those give more redundancy.
 pub fn strongest(own: &Policies, claims: &[RedundancyClaim]) -> Policies {
     let complete = |policies: &Policies| policy::inherit(policies.clone(), &policy::defaults());
     claims.iter().filter_map(|claim| claim.policies.as_ref()).map(complete).fold(complete(own), stronger)
 }
 
 /// Returns how to store a span of `size` bytes on disks when its bucket is retired, using the highest parity
-/// that any claim requires.
+/// that any of the policies in `claims` requires.
 ///
-/// `root` is used for claims whose location is unknown. `classes` lists the storage classes of the disks. The
-/// first of them replaces any class that is not in the list.
+/// The policies in `root` are used for claims whose directory is unknown. `classes` lists the storage classes
+/// of the disks. The first of them replaces any class that is not in the list.
 pub fn back_on_disks(
     size: u32,
     claims: &[RedundancyClaim],
@@ -208,7 +214,8 @@ fn with_parity_of(own: Policies, other: &Policies) -> Policies {
     if !is_changed {
         return own;
     }
-    // The storage class of `own` may have too few disks for the merged layouts.
+    // Use the storage classes of `other`, because the storage class of `own` may have too few disks for the
+    // merged layouts.
     let mut merged = Policies { span: Some(SpanPolicy { rules }), block: other.block.clone(), ..own };
     // If merging produced too many rules, use the strongest rule for all sizes.
     if policy::validate(&merged).is_err() {

@@ -1,8 +1,8 @@
-//! A client's cache of the pieces and spans of some files. Metadata is validated when it is added (CL-6,
-//! CL-30).
+//! A client's cache of the shared ranges (pieces) and spans of some files. Metadata is validated when it is
+//! added (CL-6, CL-30).
 //!
 //! File contents are immutable, so cached metadata never becomes wrong. At worst it refers to blocks or
-//! lenders that no longer exist.
+//! source files (lenders) that no longer exist.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,13 +16,14 @@ use crate::crc::Crc;
 use crate::layout::Rules;
 use crate::span::{Body, SpanError, StoredSpan, check_page};
 
-/// Amount of new metadata, in bytes, between trims. A trim evicts the files that were not used since the
-/// previous one.
+/// Amount of new metadata, in bytes, that is cached between two eviction passes (trims). A pass evicts the
+/// files that were not used since the previous pass.
 const TRIM_BYTES: usize = 1 << 20;
-/// Maximum number of cached spans per file that survive a trim.
+/// Maximum number of cached spans that a file keeps during an eviction pass (trim). A file with more loses
+/// all of them.
 pub(super) const SPANS_MAX: usize = 2048;
-/// Maximum number of cached CRCs at offsets inside cells, per file, that survive a trim. The same number of
-/// page CRCs is kept, which covers 256 MiB.
+/// Maximum number of cached CRCs for offsets inside cells that a file keeps during an eviction pass (trim).
+/// The same number of page CRCs is kept, which covers 256 MiB.
 pub(super) const CUTS_MAX: usize = 1 << 16;
 /// Approximate memory use of a cached file with one short span.
 pub(super) const FILE_BYTES: usize = 1024;
@@ -32,7 +33,7 @@ pub(super) const FILE_BYTES: usize = 1024;
 pub enum Need {
     /// Fetch the file with `OpenMany`, and pass the result to [`Catalog::add_file`].
     File(InodeId),
-    /// Fetch a page of pieces, and pass it to [`Catalog::add_pieces`].
+    /// Fetch a page of the file's list of shared ranges (pieces), and pass it to [`Catalog::add_pieces`].
     Pieces { file: InodeId, offset: u64 },
     /// Fetch a page of spans, and pass it to [`Catalog::add_spans`].
     Spans { file: InodeId, offset: u64 },
@@ -69,7 +70,8 @@ impl From<PieceError> for Lack {
     }
 }
 
-/// Collects the needs of several queries, keeping each cell once and one request per file.
+/// Collects the metadata fetches that several queries need. Each cell is listed once, and each file gets at
+/// most one other request.
 #[derive(Default)]
 pub(super) struct PendingFetches(BTreeMap<(InodeId, Option<u64>), Need>);
 
@@ -93,11 +95,12 @@ impl PendingFetches {
     }
 }
 
-/// Cache of the recently needed pieces and spans of a file and its lenders.
+/// Cache of the recently needed shared ranges (pieces) and spans of a file, and of the source files whose
+/// data it shares (lenders).
 #[derive(Debug, Default)]
 pub struct Catalog {
     pub(super) files: BTreeMap<InodeId, KnownFile>,
-    /// Bytes of metadata added since the last trim.
+    /// Bytes of metadata that were added to the cache since the last eviction pass (trim).
     pub(super) added: usize,
 }
 
@@ -105,15 +108,17 @@ pub struct Catalog {
 pub(super) struct KnownFile {
     pub sum: Crc,
     pub hole_bytes: u64,
-    /// The file's areas at the time it was opened. Empty if this client wrote the file, or is not allowed to
-    /// know them.
+    /// The access areas (trees with grants) that the file was in when it was opened. Empty if this client
+    /// wrote the file, or is not allowed to know the areas.
     areas: Vec<u64>,
-    /// `None` if the file has no pieces, so that its spans are its contents.
+    /// A summary of the file's shared ranges (pieces) and its own spans. `None` for an ordinary file, whose
+    /// spans are its contents.
     pub composition: Option<pb::Composition>,
-    /// The pieces that have been fetched, starting with the first.
+    /// The shared ranges (pieces) of the file that have been fetched so far, starting with the first.
     pub pieces: Arc<Vec<Piece>>,
     pub depth: u32,
-    /// The lender that provides the most bytes, unless the file stores more bytes itself.
+    /// The source file (lender) that provides the most bytes of this file, or `None` if this file stores more
+    /// bytes itself.
     base: Option<InodeId>,
     pub spans: BTreeMap<u64, Arc<StoredSpan>>,
     /// Cumulative CRC of the file's spans up to the end of each span, starting with the first.
@@ -123,7 +128,8 @@ pub(super) struct KnownFile {
     /// Cumulative CRCs up to the page boundaries in the cells of `cuts`. No query waits for these CRCs, so
     /// they can be dropped at any time.
     pub pages: BTreeMap<u64, u32>,
-    /// Set if this client wrote the file, in which case the file's own bytes are read from here.
+    /// The contents that this client wrote, if it wrote the file. The file's own, unshared bytes are then
+    /// read from here.
     pub written: Option<WrittenContents>,
     pub is_used: bool,
 }
@@ -154,13 +160,14 @@ impl KnownFile {
         }
     }
 
-    /// Returns the offset at which the fetched pieces end, if more pieces remain to be fetched.
+    /// Returns the file offset up to which the list of shared ranges (pieces) has been fetched, or `None` if
+    /// the list is complete.
     fn missing_pieces(&self) -> Option<u64> {
         let end = self.pieces.last().map_or(0, Piece::end);
         (self.composition.is_some() && end < self.sum.length).then_some(end)
     }
 
-    /// Validates and appends a page of pieces. Returns the memory that they use.
+    /// Validates and appends a page of the file's shared ranges (pieces). Returns the memory that they use.
     pub fn add_pieces(&mut self, file: InodeId, page: &[pb::Piece]) -> Result<usize, PieceError> {
         let own_size = self.own().length;
         let is_inside = |piece: &Piece| piece.source != Source::Own || piece.in_source().end <= own_size;
@@ -244,7 +251,8 @@ impl Catalog {
         let spans = check_page(page.spans, offset, true, size, !page.more)?;
         let (first, last) =
             spans.first().zip(spans.last()).ok_or(SpanError::End { reached: offset, size })?;
-        // The file's span boundaries may have changed.
+        // Drop the cached spans that start within this page's range, because the file's span boundaries may
+        // have changed.
         known.spans.retain(|at, _| !(first.offset..last.end()).contains(at));
         self.added += known.add_spans(spans);
         Ok(())
@@ -274,7 +282,8 @@ impl Catalog {
         });
     }
 
-    /// Returns a file with all its pieces, and checks that it has bytes up to `end`.
+    /// Returns the cached metadata of a file, including its complete list of shared ranges (pieces). Checks
+    /// that the file is at least `end` bytes long.
     pub(super) fn file(&mut self, file: InodeId, end: u64) -> Result<&mut KnownFile, Lack> {
         let known = self.files.get_mut(&file).ok_or(Need::File(file))?;
         known.is_used = true;
@@ -285,8 +294,8 @@ impl Catalog {
         }
     }
 
-    /// Returns whether all `files` are in all `areas`. A file that this client wrote counts as inside, which
-    /// saves a request.
+    /// Returns whether all `files` are in all of the access `areas`. A file that this client wrote is assumed
+    /// to be in them, which saves a request.
     pub(super) fn are_in(&self, files: &[InodeId], areas: &[u64]) -> Result<bool, Lack> {
         if areas.is_empty() {
             return Ok(true);
@@ -302,14 +311,15 @@ impl Catalog {
         if are_in { needs.none().map(|()| true) } else { Ok(false) }
     }
 
-    /// Returns the pieces of a file. The list is empty if the file's spans are its contents.
+    /// Returns the shared ranges (pieces) of a file. The list is empty for an ordinary file, whose spans are
+    /// its contents.
     pub fn pieces(&mut self, file: InodeId) -> Result<Arc<Vec<Piece>>, Lack> {
         Ok(self.file(file, 0)?.pieces.clone())
     }
 
     /// Returns whether a file is stored as `rules` would store it. To take the same time for any file size,
-    /// this only checks one page of spans of the file, then of the lender that provides most of its bytes,
-    /// and so on.
+    /// this checks only one page of the file's spans, then one page of the source file (lender) that provides
+    /// most of its bytes, and so on.
     pub fn is_stored_by(&mut self, mut file: InodeId, rules: &Rules) -> Result<bool, Lack> {
         for _ in 0..=HOPS_MAX {
             let known = self.file(file, 0)?;

@@ -1,4 +1,5 @@
-//! Resolves pieces to the spans that store their bytes, and coalesces the reads of those spans.
+//! Resolves a file's shared ranges (pieces) to the spans that store their bytes, and coalesces the reads of
+//! those spans.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -49,7 +50,8 @@ struct ExtentSearch<'a> {
     catalog: &'a mut Catalog,
     extents: Vec<Extent>,
     needs: PendingFetches,
-    /// Number of extents that are still wanted. A range with missing metadata counts as one extent.
+    /// Number of further extents that the search may return. A range with missing metadata counts as one
+    /// extent.
     remaining: usize,
 }
 

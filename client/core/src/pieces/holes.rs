@@ -1,7 +1,8 @@
-//! Counts the holes of a new file with pieces, for `du` in a mount.
+//! Counts the hole bytes of a new file that is composed of shared ranges (pieces), for `du` in a mount.
 //!
-//! Each file records its count. A new version subtracts the holes that it overwrites, so the work grows with
-//! the change and not with the file. A source without holes costs nothing.
+//! Each file records how many of its bytes are holes. A new version subtracts the holes that it overwrites,
+//! so the work grows with the size of the change and not with the size of the file. A source file without
+//! holes needs no search.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -10,7 +11,8 @@ use eggs_proto::InodeId;
 
 use super::{Catalog, Extent, Lack, Piece, Source};
 
-/// Maximum number of extents that one search visits. Anything beyond them counts as data in the new file.
+/// Maximum number of extents that one search for holes visits. Any bytes beyond those extents count as data,
+/// not holes, in the new file.
 const SEARCHED_MAX: usize = 1 << 16;
 
 type FileRange = (InodeId, Range<u64>);

@@ -1,8 +1,9 @@
-//! The sequence of requests that publishes a file with pieces (CL-33).
+//! The sequence of requests that publishes a file that shares data with other files (CL-33).
 //!
-//! First the file lists its lenders on other shards, then those shards grant the loans, and only then do
-//! pieces refer to the lenders. A writer that dies at any point therefore leaves no unlisted loan, and no
-//! piece without its loan. Every unanswered step except `Add` can be retried.
+//! First the new file lists its source files (lenders) on other shards. Then those shards record the sharing
+//! (grant the loans), and only then do the file's ranges (pieces) refer to the source files. A writer that
+//! dies at any point therefore leaves no loan that the file does not list, and no piece without its loan.
+//! Every unanswered step except `Add` can be retried.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,19 +13,24 @@ use eggs_proto::{InodeId, ShardId, pb};
 use super::{Piece, Plan, between, total};
 use crate::crc::Crc;
 
-/// Maximum number of pieces per request, which leaves space for their loans.
+/// Maximum number of shared ranges (pieces) per request. This leaves space in the request for the records
+/// that permit the sharing (loans).
 const PAGE_PIECES: usize = WRITE_PIECES_MAX / 2;
 
 /// The next request to send.
 #[derive(Debug, Clone)]
 pub enum LendingStep {
-    /// Send `StartEden` or `ExtendEden` with these `lenders`, then call [`Lending::listed`].
+    /// Record the source files whose data the new file shares: send `StartEden` or `ExtendEden` with these
+    /// `lenders`, then call [`Lending::listed`].
     List(Vec<u64>),
-    /// Send `Lend` for these files to their shard, then call [`Lending::lent`].
+    /// Ask this shard for permission to share the data of these source files: send `Lend`, then call
+    /// [`Lending::lent`].
     Lend(ShardId, Vec<u64>),
-    /// Send `ExtendEden`, with or after the last certification, then call [`Lending::added`].
+    /// Append these ranges (pieces) to the unfinished file: send `ExtendEden`, together with or after the
+    /// certification of the file's last span, then call [`Lending::added`].
     Add(pb::NewPieces),
-    /// Send `LinkEden`, or `PutSmall` if nothing has been sent before.
+    /// Publish the file with these last ranges (pieces): send `LinkEden`, or `PutSmall` if no request has
+    /// been sent for the file yet.
     Link(pb::NewPieces),
 }
 
@@ -33,13 +39,14 @@ pub enum LendingStep {
 #[error("a file that it shares data with no longer exists")]
 pub struct LenderGone;
 
-/// State machine that publishes a plan whose copies have been made.
+/// State machine that publishes a file that shares data with other files. The ranges that the plan copies
+/// instead of sharing must already have been written.
 #[derive(Debug)]
 pub struct Lending {
     plan: Plan,
     /// The shard of the new file.
     shard: ShardId,
-    /// Number of the plan's pieces that the shard has received.
+    /// Number of the planned file ranges (pieces) that the new file's shard has received.
     added: usize,
     is_listed: bool,
     receipts: BTreeMap<InodeId, pb::Receipt>,
@@ -88,7 +95,8 @@ impl Lending {
         self.is_listed = true;
     }
 
-    /// Handles the reply to a `Lend` of `lenders`. If this fails, call [`Lending::refused`].
+    /// Handles the reply to a `Lend` request, which asked to share the data of the source files `lenders`. If
+    /// this fails, call [`Lending::refused`].
     pub fn lent(&mut self, lenders: &[u64], reply: pb::LendReply) -> Result<(), LenderGone> {
         self.receipts.extend(reply.receipts.into_iter().map(|receipt| (InodeId(receipt.lender), receipt)));
         let has_all = lenders.iter().all(|&lender| self.receipts.contains_key(&InodeId(lender)));
@@ -99,9 +107,10 @@ impl Lending {
         self.added += PAGE_PIECES;
     }
 
-    /// Handles a missing lender, which shows as a step rejected with `NoLender` or as a copy that could not
-    /// be read. This happens if a source was restriped after the catalog fetched its pieces. The rest of the
-    /// file is then borrowed directly from the sources.
+    /// Handles a missing source file (lender), which shows as a step that is rejected with `NoLender` or as a
+    /// range that could not be read for copying. This happens if the plan refers to a file that one of the
+    /// writer's sources shared data with, and that source was restriped after its ranges were fetched. The
+    /// rest of the new file then shares data directly with the writer's sources.
     pub fn refused(&mut self) -> Result<(), LenderGone> {
         let direct = std::mem::take(&mut self.plan.direct);
         if direct.is_empty() {

@@ -1,13 +1,14 @@
-//! Decides which bytes a new file borrows, from which files, and which bytes it copies (CL-32). Three rules
-//! keep a long series of versions cheap:
+//! Decides which bytes a new file shares with existing files, with which source files (lenders), and which
+//! bytes it copies (CL-32). Three rules keep a long series of versions cheap:
 //!
-//! 1. **Piece lists merge like the digits of a binary counter.** A file takes over the pieces of its lender
-//!    if the lender has about as few pieces as the file itself. Lists therefore double in length along a
-//!    chain, and a read passes through a logarithmic number of files. No contents are moved.
+//! 1. **Lists of shared ranges (pieces) merge like the digits of a binary counter.** A file adopts the ranges
+//!    of its source file if the source has about as few ranges as the file itself. Lists therefore double in
+//!    length along a chain of source files, and a read passes through a logarithmic number of files. No
+//!    contents are moved.
 //! 2. **Bytes are only copied into a file that gathers [`Limits::gather`] times as many.** A read therefore
 //!    opens few files, and a byte is copied at most two or three times.
-//! 3. **A file that keeps too many replaced bytes alive is rewritten**: by its writer if it is small, and
-//!    otherwise by the janitor.
+//! 3. **A file that keeps too many replaced bytes from being freed is rewritten**: by its writer if it is
+//!    small, and otherwise by the janitor.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
@@ -22,34 +23,41 @@ use super::{
 };
 use crate::crc::Crc;
 
-/// Number of parts whose missing cells are requested in one batch.
+/// Number of parts of a new file for which the cells needed to compute CRCs are requested in one batch.
 const PARTS_AT_ONCE: usize = 512;
 /// Fixed overhead that each version is charged in addition to its new bytes, for its metadata rows.
 const VERSION_BYTES: u64 = 256;
 
-/// Maximum number of inline bytes in a file with pieces. Every version is kept for a while, so storing
-/// database pages inline would fill the metadata.
+/// Maximum number of inline bytes in a file that shares ranges (pieces) of other files. Every version is kept
+/// for a while, so storing database pages inline would fill the metadata.
 pub const INLINE_CHANGE_BYTES_MAX: usize = 1024;
 
-/// The planner's thresholds. See docs/internals/adr/0045 for the measurements behind the defaults.
+/// Thresholds for deciding whether a new file shares or copies existing data. See docs/internals/adr/0045 for
+/// the measurements behind the defaults.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// A file that would borrow at most this many bytes copies them instead.
+    /// A file that would share at most this many bytes with other files copies them instead.
     pub small_bytes: u64,
     /// Minimum length of a hole. Shorter runs of zeros are stored like other bytes.
     pub hole_bytes_min: u64,
-    /// Bytes are only copied into a file that gathers this many times as many bytes (rule 2).
+    /// The bytes shared with a source file are only copied if the new file collects this many times as many
+    /// bytes in total (rule 2 in the module documentation).
     pub gather: u64,
-    /// Maximum number of bytes that a writer copies for rules 2 and 3.
+    /// Maximum number of bytes that a writer copies to reduce the number of source files or to free replaced
+    /// data (rules 2 and 3 in the module documentation).
     pub copy_bytes_max: u64,
-    /// A file may keep this multiple of its size alive, plus `keeps_slack_bytes`, before it is rewritten.
+    /// A file is rewritten once the data that it keeps from being freed exceeds this multiple of its size,
+    /// plus `keeps_slack_bytes`.
     pub keeps_factor: u64,
-    /// Bytes that a file may keep alive in addition to `keeps_factor` times its size.
+    /// Bytes that a file may keep from being freed, in addition to `keeps_factor` times its size, before it
+    /// is rewritten.
     pub keeps_slack_bytes: u64,
-    /// Maximum length of a merged piece list.
+    /// Maximum number of shared ranges (pieces) in a file after the range lists of its source files have been
+    /// merged in.
     pub merged_pieces_max: usize,
-    /// Maximum length of a chain of lenders. At half this length, the file is rewritten as in rule 3. Beyond
-    /// the full length, the writer copies everything, because the janitor has fallen behind.
+    /// Maximum length of a chain of files that each share data of the next. Once a chain reaches half this
+    /// length, the file is rewritten by its writer or the janitor (rule 3). Beyond the full length, the
+    /// writer copies everything, because the janitor has fallen behind.
     pub depth_max: u32,
 }
 
@@ -81,25 +89,27 @@ enum RecipePart {
 #[derive(Debug, Default)]
 pub struct Recipe {
     limits: Limits,
-    /// Parts whose CRCs are not known yet. Once they are, the parts move to `pieces`.
+    /// Parts of the new file whose CRCs are not known yet. A part moves to `pieces` once its CRC is known.
     parts: VecDeque<RecipePart>,
     pieces: Vec<Piece>,
     own: Crc,
     sources: BTreeSet<InodeId>,
-    /// Lenders marked for restriping whose metadata has already been refetched.
+    /// Source files (lenders) that are marked for restriping and whose metadata has already been refetched.
     refreshed: BTreeSet<InodeId>,
-    /// Rule 1 does not add a lender that is outside any of these areas.
+    /// Access areas that a source file must be in. Merging range lists (rule 1) never adds a source file that
+    /// is outside any of them.
     areas: Vec<u64>,
 }
 
-/// The planned pieces of a new file.
+/// The plan for a new file: which ranges (pieces) it consists of, and which bytes must be copied.
 #[derive(Debug)]
 pub struct Plan {
     pub(super) pieces: Vec<Piece>,
-    /// The same contents as `pieces`, but borrowed only from the files that the writer specified.
+    /// An alternative to `pieces` with the same contents, which refers only to the source files that the
+    /// writer specified.
     pub(super) direct: Vec<Piece>,
     copies: Vec<(InodeId, Range<u64>)>,
-    /// Length and CRC of the file's own spans, including the copies.
+    /// Length and CRC of the file's own spans, including the bytes copied from source files.
     own: Crc,
     pub(super) keeps: u64,
     pub(super) restripe: bool,
@@ -112,8 +122,8 @@ impl Recipe {
         Recipe { limits, ..Recipe::default() }
     }
 
-    /// Keeps lenders outside `areas` out of the plan, because the shard would otherwise deny access to the
-    /// file until the janitor has processed it (AR-5).
+    /// Restricts the plan to source files inside the access areas `areas`, because the shard would otherwise
+    /// deny access to the new file until the janitor has processed it (AR-5).
     pub fn keep_within(&mut self, areas: Vec<u64>) {
         self.areas = areas;
     }
@@ -123,8 +133,8 @@ impl Recipe {
         self.parts.is_empty() && self.pieces.is_empty()
     }
 
-    /// Returns how many more ranges or holes fit, assuming that each is surrounded by own bytes. Also
-    /// reserves space for a plan that fails halfway.
+    /// Returns how many more shared ranges or holes the file can have, assuming that each is surrounded by
+    /// bytes of the file's own spans. Also reserves capacity for a plan that fails halfway.
     fn remaining_capacity(&self) -> usize {
         PIECES_MAX.saturating_sub(self.limits.merged_pieces_max + self.parts.len() + 2) / 2
     }
@@ -150,8 +160,8 @@ impl Recipe {
             before.end = range.end;
             return true;
         }
-        // When few pieces are left, only accept ranges so long that the remaining pieces, at this length
-        // each, would reach the end of the source.
+        // When the file is close to its limit of ranges (pieces), only share a range if the remaining
+        // capacity, filled with ranges of this length, would reach the end of the source file.
         let reach = (range.end - range.start).saturating_mul(self.remaining_capacity() as u64);
         let fits = !range.is_empty()
             && (self.remaining_capacity() > PIECES_MAX / 8 || reach >= size - range.start)
@@ -171,7 +181,7 @@ impl Recipe {
         }
     }
 
-    /// Finishes the recipe and computes the plan for the file.
+    /// Finishes the description of the new file, and computes which bytes it shares and which it copies.
     pub fn plan(&mut self, own: Crc, catalog: &mut Catalog) -> Result<Plan, Lack> {
         self.end(own);
         self.find_sums(catalog)?;
@@ -180,8 +190,8 @@ impl Recipe {
         let size = total(&self.pieces).length;
         let borrowed: u64 = lent_bytes(&self.pieces).iter().map(|(bytes, _)| bytes).sum();
         let merged = self.merged(catalog)?;
-        // Mark only the version that reaches this depth, and not the versions that follow before the janitor
-        // has processed it.
+        // Mark for rewriting only the version whose chain of source files reaches this depth, and not the
+        // later versions that are written before the janitor has rewritten it.
         let is_deep = [depth(&self.pieces), depth(&merged)] == [limits.depth_max / 2; 2];
         let is_due = is_deep
             || keeps > size.saturating_mul(limits.keeps_factor).saturating_add(limits.keeps_slack_bytes);
@@ -222,8 +232,9 @@ impl Recipe {
         Ok(())
     }
 
-    /// Returns the bytes that the new file keeps alive: its new bytes plus whatever its sources keep. Copies
-    /// are not counted, because they replace their lenders.
+    /// Returns how many bytes the new file keeps from being freed: its new bytes plus the same count for each
+    /// of its source files. Copied bytes are not counted, because they replace the source files that they
+    /// came from.
     fn keeps(&self, catalog: &mut Catalog) -> Result<u64, Lack> {
         self.sources.iter().try_fold(self.own.length + VERSION_BYTES, |keeps, &source| {
             let known = catalog.file(source, 0)?;
@@ -232,7 +243,8 @@ impl Recipe {
         })
     }
 
-    /// Returns the pieces after merging in the piece lists of lenders (rule 1).
+    /// Returns the file's ranges (pieces) after merging in the range lists of its source files (rule 1 in the
+    /// module documentation).
     fn merged(&mut self, catalog: &mut Catalog) -> Result<Vec<Piece>, Lack> {
         let mut pieces = self.pieces.clone();
         for _ in 0..HOPS_MAX {
@@ -244,13 +256,13 @@ impl Recipe {
                 pieces.iter().filter(|piece| is_lent(piece)).map(Piece::in_source).collect::<Vec<_>>();
             let known = catalog.file(lender, ranges.iter().map(|range| range.end).max().unwrap_or(0))?;
             if known.depth == 0 {
-                // The lender has been restriped.
+                // The source file (lender) has been restriped, so it no longer refers to other files.
                 pieces.iter_mut().filter(|piece| is_lent(piece)).for_each(|piece| piece.depth = 0);
                 continue;
             }
             if known.composition.is_some_and(|sums| sums.restripe) {
-                // The chain ends at this lender once the janitor has restriped it. That may already have
-                // happened, so refetch it once.
+                // The chain of source files ends at this file once the janitor has restriped it. That may
+                // already have happened, so refetch its metadata once.
                 if !self.refreshed.insert(lender) {
                     break;
                 }
@@ -277,7 +289,8 @@ impl Recipe {
         Ok(pieces)
     }
 
-    /// Returns the lenders whose bytes are copied (rule 2).
+    /// Returns the source files (lenders) whose bytes are copied instead of shared (rule 2 in the module
+    /// documentation).
     fn gathered(&self, pieces: &[Piece]) -> BTreeSet<InodeId> {
         let lent = lent_bytes(pieces);
         let mut copied = 0;
@@ -309,7 +322,8 @@ impl Recipe {
     }
 }
 
-/// Replaces the pieces that are borrowed from one lender by that lender's own pieces for the same ranges.
+/// Replaces the ranges (pieces) that refer to one source file with that file's own list of ranges for the
+/// same bytes.
 fn take_over(pieces: &[Piece], is_lent: impl Fn(&Piece) -> bool, of_lender: &[Piece]) -> Vec<Piece> {
     let mut merged = Vec::new();
     for piece in pieces {
@@ -319,8 +333,8 @@ fn take_over(pieces: &[Piece], is_lent: impl Fn(&Piece) -> bool, of_lender: &[Pi
         }
         for mut part in between(of_lender, piece.before, piece.before.then(piece.sum)) {
             if part.source == Source::Own {
-                // Refer to the lender's contents rather than its spans, because the contents stay the same if
-                // it is restriped.
+                // Refer to the source file's contents rather than its spans, because restriping that file
+                // leaves its contents unchanged.
                 part = Piece { source: piece.source, before: part.start, depth: 0, ..part };
             }
             push(&mut merged, part);
@@ -341,7 +355,7 @@ impl Plan {
     }
 
     /// Returns the file's contents if `own` contains all of them. A writer that has not sent anything yet
-    /// stores these contents instead, and needs no pieces.
+    /// stores these contents as an ordinary file, without a list of ranges (pieces).
     pub fn plain(&self, own: &[u8]) -> Option<BytesMut> {
         let is_all = own.len() as u64 == self.own.length
             && self.pieces.iter().all(|piece| piece.source == Source::Own);

@@ -1,5 +1,5 @@
-//! Computes the CRC of a file up to any offset from the CRCs of its pieces, spans and cells. Data is only
-//! read if the offset is inside a cell, and then only that cell.
+//! Computes the CRC of a file up to any offset from the CRCs of its shared ranges (pieces), spans and cells.
+//! Data is only read if the offset is inside a cell, and then only that cell.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,8 +22,8 @@ pub struct CutCell {
     /// Length and CRC of the file's spans before the cell.
     pub(super) before: Crc,
     pub(super) cuts: BTreeSet<u64>,
-    /// Whether the file had pieces when the cell was requested. Offsets in the spans change their meaning
-    /// once a file loses its pieces.
+    /// Whether the file had shared ranges (pieces) when the cell was requested. Offsets in its spans change
+    /// their meaning once a file is rewritten without shared ranges.
     has_pieces: bool,
 }
 

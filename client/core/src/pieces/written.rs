@@ -1,5 +1,5 @@
-//! Caches a file that this client has just published. The writer knows the file's pieces and has its own
-//! bytes, so neither a read nor the next version needs a request.
+//! Caches a file that this client has just published. The writer knows the file's shared ranges (pieces) and
+//! has the bytes that it wrote, so neither reading the file nor writing its next version needs a request.
 
 use std::sync::Arc;
 
@@ -14,11 +14,11 @@ use crate::encode::is_zero;
 use crate::layout::Rules;
 use crate::span::{Body, StoredSpan};
 
-/// Length of the inline spans in which the file's own bytes are cached. It is limited because every read or
-/// split checksums a whole span.
+/// Length of the inline spans in which a newly written file's own bytes are cached. The length is limited
+/// because every read or split checksums a whole span.
 const PART_BYTES: usize = 64 << 10;
 
-/// The bytes of a file's own spans, and the rules under which they were stored.
+/// The bytes of a file's own spans, and the storage rules under which they were written.
 #[derive(Debug)]
 pub(super) struct WrittenContents {
     parts: Vec<Arc<StoredSpan>>,

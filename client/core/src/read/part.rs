@@ -31,7 +31,7 @@ pub struct Substitutes {
     /// The parts to fetch: one copy for a mirror, or otherwise one cell more than the erasure code needs.
     pub parts: Vec<CellPart>,
     layout: Layout,
-    /// Index of the block that the parts substitute for.
+    /// Index of the block whose data is reconstructed from the fetched cell parts.
     index: usize,
 }
 
@@ -91,8 +91,8 @@ impl CellPart {
         (0..cell_size).step_by(length).map(part).collect()
     }
 
-    /// Returns the parts that can be fetched instead of this part of `span`, or `None` if too few other block
-    /// services are healthy.
+    /// Returns the ranges of other cells from which this part of `span` can be obtained instead, or `None` if
+    /// too few other block services are healthy.
     pub fn substitutes(
         &self,
         span: &StoredSpan,
@@ -106,7 +106,7 @@ impl CellPart {
         (parts.len() == needed).then_some(Substitutes { parts, layout: *layout, index: self.fetch.index })
     }
 
-    /// Returns the same range in another block.
+    /// Returns the cell part at the same offset and length in another block of the span.
     fn in_block(&self, index: usize, block: &StoredBlock) -> CellPart {
         let stripe = (self.fetch.offset / self.cell_size) as usize;
         let fetch = Fetch { index, service: block.service, block: block.block, ..self.fetch };

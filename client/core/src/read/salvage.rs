@@ -1,8 +1,8 @@
-//! Recovers the intact pages of a stripe that has fewer than D intact cells.
+//! Recovers the intact pages of a stripe that has fewer intact cells than the D needed for reconstruction.
 //!
 //! Disks keep a checksum for each page, and a [`CellPart`] proves that a page belongs to a cell whose CRC is
-//! in the metadata (CL-34). So one flipped bit costs one page. The code works on each byte position
-//! separately, so a page can also be rebuilt from the same page of any D other cells.
+//! in the metadata (CL-34). One flipped bit therefore loses only one page. The erasure code works on each
+//! byte position separately, so a page can also be rebuilt from the same page of any D other cells.
 
 use std::ops::Range;
 
@@ -136,7 +136,8 @@ impl<'a> DamagedStripe<'a> {
             pages.iter().flatten().for_each(|page| crc.update(page));
             crc.finalize() == self.cell_crc(column)
         } else {
-            // The pages of a mirror are copies, and each was checked.
+            // The pages of a mirrored span are copied rather than reconstructed, and each was verified when
+            // it was fetched.
             goal == SalvageGoal::Everything || self.layout.is_mirrored()
         };
         if is_trusted { pages } else { own.clone() }

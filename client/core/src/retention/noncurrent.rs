@@ -19,7 +19,7 @@ struct VersionRetention {
     time: Said,
 }
 
-/// The policies that keep the dead entries of one directory as versions. The default keeps nothing.
+/// The policies that retain the deleted entries of one directory as S3 versions. The default retains none.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Noncurrent(Vec<VersionRetention>);
 
@@ -44,12 +44,13 @@ impl Noncurrent {
         }
     }
 
-    /// Returns the values of `noncurrent`.
+    /// Returns the retention times for old versions (the values of the `noncurrent` policy).
     pub fn times(&self) -> impl Iterator<Item = &Said> {
         self.0.iter().map(|keeper| &keeper.time)
     }
 
-    /// Returns until when a dead entry is kept as a version. The time is unset if the entry is not a version.
+    /// Returns until when a deleted entry is kept as an S3 version. The time is unset if the entry is not a
+    /// version.
     pub fn keeps_until(&self, entry: &Entry) -> Time {
         let keeps = |keeper: &&VersionRetention| {
             entry.life().since < keeper.time.left.0
@@ -78,7 +79,8 @@ impl Noncurrent {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct AncestorStep {
     directory: InodeId,
-    /// `left` and `ends` have the same meaning as in [`Said`].
+    /// When the directory left this location (`left`), and when the location's policy stops applying
+    /// (`ends`), as in [`Said`].
     left: Time,
     ends: Time,
     /// The nearest value of `noncurrent` that has been found so far.
@@ -137,8 +139,8 @@ impl Places {
         found
     }
 
-    /// Returns the policies that keep the old versions of a file with hard links, which are those of all
-    /// locations where it has or had names.
+    /// Returns the policies that keep the old versions of a file with hard links. The policies of every
+    /// directory in which the file has or had a name apply.
     pub(super) fn noncurrent_of_anchor(&self, anchor: InodeId) -> Noncurrent {
         let Some(LinkPlaces { directories, .. }) =
             self.link_places.as_ref().filter(|known| known.anchor == anchor)
@@ -155,7 +157,8 @@ impl Places {
         all
     }
 
-    /// Returns the values of `noncurrent` for a path that has reached a directory with `versioning`.
+    /// Returns the retention times for old versions (`noncurrent`) once a walk towards the root has reached a
+    /// directory with a `versioning` policy.
     fn times_at(&self, AncestorStep { directory, left, ends, value }: AncestorStep) -> Vec<Said> {
         let times = match value {
             Some(value) => vec![Said { value, left, ends: kept_after(value, left) }],

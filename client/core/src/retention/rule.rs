@@ -1,5 +1,5 @@
-//! Decides the fate of the dead entries of one directory, based on the policies and snapshots that apply to
-//! it.
+//! Decides whether the deleted entries of one directory are kept or removed, based on the policies and
+//! snapshots that apply to it.
 
 use eggs_proto::Time;
 use eggs_proto::pb::{Entry, Pin};
@@ -7,13 +7,14 @@ use eggs_proto::retention::ALL_VERSIONS;
 
 use super::{Noncurrent, Said};
 
-/// The retention rule for the dead entries of one directory.
+/// The retention rule for the deleted entries of one directory.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Rule {
     /// The applicable retention times, in nanoseconds. The longest wins.
     pub keep: Vec<Said>,
     pub versions: Vec<Said>,
-    /// Retention of S3 versions. It can only keep entries in addition to `keep` and `versions`.
+    /// Retention of S3 versions. This can only retain more entries than `keep` and `versions` do, never
+    /// fewer.
     pub noncurrent: Noncurrent,
     /// Snapshots of the directory or of one of its ancestors.
     pub pins: Vec<Pin>,
@@ -21,7 +22,7 @@ pub struct Rule {
     pub grace_ns: u64,
 }
 
-/// Whether a dead entry is kept or removed.
+/// Whether a deleted entry is kept or removed.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Verdict {
     Goes,
@@ -32,8 +33,8 @@ pub enum Verdict {
 }
 
 impl Rule {
-    /// Decides whether a dead entry is kept. `newer` is the number of old versions of the same name that were
-    /// deleted or replaced later.
+    /// Decides whether a deleted entry is kept. `newer` is the number of old versions of the same name that
+    /// were deleted or replaced later.
     pub fn judge(&self, entry: &Entry, newer: u32, now: Time) -> Verdict {
         let state = entry.state();
         let locked_until = if state.has_legal_hold { Time::MAX } else { Time(state.locked_until) };
@@ -79,8 +80,8 @@ impl Rule {
         pins.max_by_key(|pin| (pin.locked_until, pin_ends(pin)))
     }
 
-    /// Returns the oldest instant that any policy keeps, including the policies of the directory's former
-    /// locations.
+    /// Returns the oldest instant whose history any policy retains, including the policies of the directory's
+    /// former locations.
     pub fn kept_since(&self, now: Time) -> Time {
         oldest(self.keep.iter(), now)
     }
@@ -101,8 +102,8 @@ impl Rule {
         counts.all(|said| said.value < u64::from(ALL_VERSIONS))
     }
 
-    /// Returns when the next policy value stops applying, so that less may be kept, or `Time::MAX` if none
-    /// will.
+    /// Returns the next time at which a policy value stops applying, so that less history may be retained, or
+    /// `Time::MAX` if no value will stop applying.
     pub fn changes_at(&self, now: Time) -> Time {
         let ends =
             self.keep.iter().chain(&self.versions).chain(self.noncurrent.times()).map(|said| said.ends);
@@ -110,9 +111,9 @@ impl Rule {
     }
 }
 
-/// Returns the values that apply to an entry created at `created_at`. A location does not apply to entries
-/// created after the directory left it. The last location applies to all entries, because a removed directory
-/// gets no new ones.
+/// Returns the retention values that apply to an entry created at `created_at`. A former parent's policy does
+/// not apply to entries created after the directory left that parent. The last parent's policy applies to all
+/// entries, because a removed directory gets no new ones.
 fn of_places_since(said: &[Said], created_at: Time) -> impl Iterator<Item = &Said> {
     let last = said.iter().map(|said| said.left).max();
     said.iter().filter(move |said| said.left > created_at || Some(said.left) == last)

@@ -11,8 +11,8 @@ use eggs_proto::{InodeId, ServiceError, ShardError, names, pb, policy};
 
 use super::known::{EdgeVersionInfo, SharedEdge, SharedName, SharedNameCache};
 
-/// Returns whether the walk reads the current state and sees edges as they are stored. The outcome of a
-/// transaction changes what a walk sees.
+/// Returns whether the walk reads the current state and treats directory entries as they are stored. A walk
+/// that carries the outcome of a transaction gets different results.
 pub(super) fn is_plain(walk: &pb::Walk) -> bool {
     walk.at == 0 && walk.moved.is_empty() && walk.not_moved.is_empty() && walk.exchanged.is_empty()
 }
@@ -51,7 +51,8 @@ impl SharedNameCache {
     fn attributes(&self, inode: InodeId) -> Option<pb::Attributes> {
         if inode.is_directory() {
             let attributes = self.directories.get(&inode)?.attributes.as_ref()?.unpack()?;
-            // A write in the parent may be renaming this directory, and only its result will show that.
+            // A write in flight in the parent may be renaming this directory, which is only known once that
+            // write's result arrives.
             let parent = InodeId(attributes.parent.unwrap_or_default());
             return (!self.changes.attributes.is_being_written(&parent)).then_some(attributes);
         }
@@ -67,8 +68,8 @@ impl SharedNameCache {
         }
         let mut reply = pb::WalkReply { inode: walk.start, ..Default::default() };
         if walk.components.is_empty() {
-            // A walk without components that does not want attributes is asking for the placing, which no
-            // hold covers.
+            // A walk without components that does not want attributes is asking where new subdirectories are
+            // placed, which no read delegation covers.
             return self.describe(walk, reply).filter(|_| walk.want_attributes);
         }
         for name in &walk.components {

@@ -1,5 +1,5 @@
-//! Tracks recent recalls and this client's recent writes. A reply that may predate one of them must not be
-//! cached (CL-51).
+//! Tracks recent recalls of read delegations and this client's recent writes. A reply that may predate one of
+//! them must not be cached (CL-51).
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,8 @@ use eggs_proto::InodeId;
 /// that point are not cached.
 const REMEMBERED_MAX: usize = 8192;
 
-/// A position in the order of the reads, grants, recalls and writes under one lease.
+/// A sequence number that orders the reads, writes, and grants and recalls of read delegations under one
+/// lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(super) struct LeaseSequence(u64);
 
@@ -40,7 +41,8 @@ impl<K: Ord> ChangeMap<K> {
         change.at = at;
     }
 
-    /// Ends the write that started at `began`. Returns whether no other change overlapped it.
+    /// Records the completion of the write to `key` that started at `began`. Returns whether no other change
+    /// overlapped it.
     pub fn end(&mut self, key: &K, began: LeaseSequence, at: LeaseSequence) -> bool {
         let Some(change) = self.0.get_mut(key) else { return false };
         let was_alone = change.writes == 1 && change.at == began;
@@ -87,7 +89,7 @@ impl ChangeMap<Place> {
 #[derive(Debug, Default)]
 pub(super) struct SharedHoldChanges {
     last: LeaseSequence,
-    /// Changes before this sequence have been forgotten.
+    /// Changes before this sequence number have been forgotten.
     floor: LeaseSequence,
     count: usize,
     pub names: ChangeMap<Place>,
@@ -101,7 +103,7 @@ impl SharedHoldChanges {
         self.last
     }
 
-    /// Returns the sequence for `count` new changes.
+    /// Counts `count` new changes, and returns the sequence number for them.
     pub fn add(&mut self, count: usize) -> LeaseSequence {
         self.count += count;
         if self.count > REMEMBERED_MAX {

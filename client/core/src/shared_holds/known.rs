@@ -1,9 +1,10 @@
-//! A reader's cache of the directories that it holds on one shard, and the background reads that would
-//! improve it.
+//! A reader's cache of the directories for which it has read delegations (shared holds) on one shard, and the
+//! background reads that would fill gaps in that cache.
 //!
 //! A file's attributes are cached with its name, so a write that invalidates the name invalidates them too.
-//! The attributes of a hard link have a home directory only while the link is the only name of its file. A
-//! write that changes them in any other way recalls that home, even from the client that sent the write.
+//! The attributes of a hard link are covered by a directory's delegation (their home) only while the link is
+//! the only name of its file. A write that changes them in any other way recalls that delegation, even from
+//! the client that sent the write.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -20,23 +21,23 @@ use super::changes::{LeaseSequence, Place, SharedHoldChanges};
 /// excluding the bytes of names and attributes.
 const DIRECTORY_BYTES: usize = 1024;
 const NAME_BYTES: usize = 224;
-/// Number of cache misses in a directory before its first page is requested. `MISSES_FOR_A_PAGE` applies to
-/// each later page.
+/// Number of cache misses in a directory before the first page of its listing is prefetched.
+/// `MISSES_FOR_A_PAGE` applies to each later page.
 const MISSES_FOR_FIRST_PAGE: u32 = 2;
 const MISSES_FOR_A_PAGE: u32 = 4;
-/// Number of entries in a first page, which costs about as much as a few lookups. Later pages have `PAGE`
-/// entries.
+/// Number of entries in the first prefetched page of a listing, which costs about as much as a few lookups.
+/// Later pages have `PAGE` entries.
 const SHORT_PAGE: u32 = 256;
 const PAGE: u32 = 1024;
 /// Maximum number of names to list ahead in one directory. Further names are looked up one by one.
 const LISTED_MAX: usize = 1 << 18;
-/// Number of consecutive names to examine after a miss. Names that this client has changed are listed again
-/// if at least [`MISSES_FOR_A_PAGE`] of them are unknown.
+/// Number of consecutive names to examine after a cache miss. Names that this client has changed are listed
+/// again if the state of at least [`MISSES_FOR_A_PAGE`] of them is unknown.
 const NEIGHBOURS: usize = 32;
-/// Maximum number of directories that wait for a page, that wait for a hold, or whose rejected hold is
-/// remembered.
+/// Maximum number of directories that wait for a listing page, that wait for a read delegation (hold), or
+/// whose rejected delegation request is remembered.
 const PREFETCHES_MAX: usize = 1024;
-/// How long no background request is made for a directory after a hold on it was rejected.
+/// How long background requests for a directory are paused after a read delegation (hold) on it was refused.
 const REFUSED_FOR: Duration = Duration::from_secs(2);
 
 /// Attributes stored as an encoded entry, which takes a quarter of the size of the struct and keeps no
@@ -70,24 +71,26 @@ pub(super) enum SharedName {
 pub(super) struct SharedEdge {
     pub target: InodeId,
     pub created_at: u64,
-    /// Whether the edge came from a listing. `placeholder` and `came_from` are only known if it did.
+    /// Whether the directory entry came from a listing. `placeholder` and `came_from` are only known if it
+    /// did.
     pub is_listed: bool,
     pub placeholder: bool,
     pub came_from: Option<Box<pb::OtherName>>,
     pub at_key: Option<Box<EdgeVersionInfo>>,
-    /// Whether the attributes that came with the edge cannot be cached, in which case another page would not
-    /// help.
+    /// Whether the attributes that came with the directory entry cannot be cached, in which case listing the
+    /// directory again would not help.
     pub is_homeless: bool,
-    /// The attributes of the target, if it is a file or link whose home is this directory.
+    /// The attributes of the entry's target, if it is a file or link that this directory's read delegation
+    /// covers (the directory is its home).
     pub attributes: Option<PackedAttributes>,
 }
 
-/// The version information of an edge. Most edges have none.
+/// The S3 version information of a directory entry (edge). Most entries have none.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct EdgeVersionInfo {
     pub version: Option<pb::VersionState>,
     pub key_state: Option<pb::KeyState>,
-    /// The edge's dropped intervals, which only listings report.
+    /// The intervals of the entry's lifetime whose versions were dropped. Only listings report them.
     pub dropped: Vec<pb::Interval>,
 }
 
@@ -114,7 +117,7 @@ impl SharedName {
 
 #[derive(Debug, Default)]
 pub(super) struct SharedDirectory {
-    /// The sequence at which the hold was granted.
+    /// The sequence number at which the read delegation (hold) was granted.
     pub since: LeaseSequence,
     pub used_at: Duration,
     pub names: BTreeMap<Bytes, SharedName>,
@@ -123,8 +126,8 @@ pub(super) struct SharedDirectory {
     pub listed_until: Bytes,
     pub is_whole: bool,
     pub attributes: Option<PackedAttributes>,
-    /// The directory's own policies. Writes that change them recall the directory, so they stay valid when
-    /// the attributes are invalidated.
+    /// The directory's own policies. Writes that change the policies recall the directory's read delegation,
+    /// so the policies stay valid when only the attributes are invalidated.
     pub policies: Option<pb::Policies>,
     pub bytes: usize,
     misses: u32,
@@ -152,17 +155,17 @@ impl SharedDirectory {
 pub(super) struct SharedNameCache {
     pub shard: ShardId,
     pub directories: BTreeMap<InodeId, SharedDirectory>,
-    /// Index from each file with a cached edge to its name.
+    /// Maps each file with a cached directory entry to its directory and name.
     pub files: BTreeMap<InodeId, Place>,
     pub changes: SharedHoldChanges,
     /// Sum of `bytes` over all directories.
     bytes: usize,
-    /// Directories that are no longer wanted, which the leader should recall.
+    /// Directories whose read delegations this client no longer wants, so the leader should recall them.
     unwanted: BTreeSet<InodeId>,
     /// Directories that should be listed, starting after the given name or, for `None`, after the part that
     /// is already listed.
     wanted_pages: BTreeMap<InodeId, Option<Bytes>>,
-    /// Directories for which a hold and the attributes should be requested.
+    /// Directories for which a read delegation (hold) and the attributes should be requested.
     wanted_holds: BTreeSet<InodeId>,
     refused_until: BTreeMap<InodeId, Duration>,
 }
@@ -219,7 +222,7 @@ impl SharedNameCache {
         }
     }
 
-    /// Drops a directory that the leader has not recalled.
+    /// Drops a directory from the cache although the leader has not recalled its read delegation.
     pub fn release(&mut self, inode: InodeId) {
         let is_held = self.directories.contains_key(&inode);
         self.recall(inode);
@@ -228,8 +231,8 @@ impl SharedNameCache {
         }
     }
 
-    /// Removes and returns the unwanted directories. If the request that reports them is lost, the only cost
-    /// is a recall for a writer.
+    /// Removes and returns the directories whose read delegations are no longer wanted. If the request that
+    /// reports them is lost, the only cost is that a later writer must recall the delegations.
     pub fn take_unwanted(&mut self) -> Vec<u64> {
         std::mem::take(&mut self.unwanted).into_iter().map(|directory| directory.0).collect()
     }
@@ -248,7 +251,7 @@ impl SharedNameCache {
         }
     }
 
-    /// Sets the cached state of a name, if its directory is held.
+    /// Sets the cached state of a name, if this client has a read delegation on its directory.
     pub fn set(&mut self, inode: InodeId, name: &Bytes, new: SharedName) {
         let Some(directory) = self.directories.get_mut(&inode) else { return };
         let old = directory.names.remove_entry(name);
@@ -261,7 +264,7 @@ impl SharedNameCache {
         let added = if needs_entry { new.bytes(name) } else { 0 };
         directory.bytes = directory.bytes + added - freed;
         self.bytes = self.bytes + added - freed;
-        // Copy the name, because it may share the buffer of its whole page.
+        // Copy the name, because it may share the buffer of the whole listing page.
         let key = old.as_ref().map_or_else(|| Bytes::copy_from_slice(name), |(key, _)| key.clone());
         if needs_entry {
             directory.names.insert(key.clone(), new);
@@ -281,7 +284,7 @@ impl SharedNameCache {
         }
     }
 
-    /// Sets the attributes of a held directory, or of a file whose name is cached.
+    /// Sets the cached attributes of a directory with a read delegation, or of a file whose name is cached.
     pub fn set_attributes(&mut self, inode: InodeId, new: Option<PackedAttributes>) {
         let (home, name) = match self.files.get(&inode) {
             Some((directory, name)) => (*directory, Some(name)),
@@ -299,7 +302,7 @@ impl SharedNameCache {
         self.bytes = self.bytes + added - freed;
     }
 
-    /// Returns the directories for which a read should request a hold.
+    /// Returns the directories for which a read should request a read delegation (hold).
     pub fn to_hold(&self, op: &Op) -> Vec<u64> {
         let mut wanted = Vec::new();
         match op {
@@ -377,8 +380,8 @@ impl SharedNameCache {
         !self.wanted_pages.is_empty() || !self.wanted_holds.is_empty()
     }
 
-    /// Returns the next background read to send. Pages come first, because programs are looking up their
-    /// names.
+    /// Returns the next background read to send. Listing pages come first, because programs are currently
+    /// looking up names in those directories.
     pub fn next_prefetch(&mut self, now: Duration) -> Option<Op> {
         while let Some((inode, after)) = self.wanted_pages.pop_first() {
             let Some(directory) = self.directories.get(&inode) else { continue };

@@ -1,5 +1,5 @@
-//! Caches the contents of a reply, as far as holds have covered them since before the shard read them
-//! (CL-51).
+//! Caches the parts of a reply that read delegations (holds) have covered continuously since before the shard
+//! performed the read (CL-51).
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use super::known::{EdgeVersionInfo, PackedAttributes, SharedEdge, SharedName, Sh
 /// Context of a read whose reply has arrived.
 struct ReplyContext {
     asked: LeaseSequence,
-    /// The directories whose holds were granted with the reply and have not been recalled since.
+    /// The directories whose read delegations were granted with the reply and have not been recalled since.
     granted: Vec<InodeId>,
 }
 
@@ -79,7 +79,8 @@ impl SharedNameCache {
         }
     }
 
-    /// Returns whether the directory has been held continuously since before the shard performed the read.
+    /// Returns whether this client has had a read delegation on the directory continuously since before the
+    /// shard performed the read.
     fn has_held(&self, sight: &ReplyContext, inode: InodeId) -> bool {
         self.directories
             .get(&inode)
@@ -91,8 +92,8 @@ impl SharedNameCache {
             && self.changes.names.is_as_asked(&(directory, name.clone()), sight.asked)
     }
 
-    /// Caches the result of a walk. The reply only describes the last edge, and the missing name after it, if
-    /// there is one.
+    /// Caches the result of a path walk. The reply only describes the last directory entry that was found,
+    /// and the missing name after it, if there is one.
     fn learn_walk(&mut self, sight: &ReplyContext, walk: &pb::Walk, reply: &pb::WalkReply) {
         if !is_plain(walk) {
             return;
@@ -204,7 +205,7 @@ impl SharedNameCache {
         if lacks_attributes {
             self.learn_attributes(sight, entry.attributes.as_ref());
         }
-        // The page cannot be served from the cache without the attributes of its subdirectories.
+        // The listing cannot be served from the cache without the attributes of the subdirectories in it.
         if entry.attributes.is_some() {
             self.want_hold(target);
         }

@@ -11,10 +11,11 @@ use eggs_proto::{InodeId, ShardId, pb};
 use super::known::SharedNameCache;
 use super::{IDLE, InFlightRead, Job, SharedJobPurpose};
 
-/// Delay before the next renewal if the last one failed, or if the leader had no capacity to keep it waiting.
+/// Delay before the next lease renewal if the last one failed, or if the leader had no capacity to hold that
+/// request open.
 const PAUSE: Duration = Duration::from_millis(250);
-/// The leader may only delay its reply to a renewal if the lease stays trusted for this much longer than the
-/// wait.
+/// The leader may only delay its reply to a lease renewal if the client can still trust the lease for this
+/// long after the delay.
 const TRUST_TO_SPARE: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
@@ -29,7 +30,7 @@ pub(super) struct ShardReader {
     /// reply.
     session: u64,
     latest_recall: u64,
-    /// Whether the next renewal acknowledges recalls.
+    /// Whether the next lease renewal acknowledges recalls of read delegations.
     was_recalled: bool,
     /// Number of reads since `counted_since`.
     reads: u32,
@@ -114,8 +115,8 @@ impl ShardReader {
         !self.is_reading && self.known.has_prefetches()
     }
 
-    /// Returns a background read that lists a directory or takes holds on directories. Only one such read
-    /// runs at a time.
+    /// Returns a background read that lists a directory or requests read delegations on directories. Only one
+    /// such read runs at a time.
     pub fn read_job(&mut self, now: Duration) -> Option<Job> {
         if self.is_reading {
             return None;

@@ -1,5 +1,5 @@
-//! Invalidation for this client's own writes. They do not recall its holds, so it must invalidate whatever
-//! they may change (CL-51).
+//! Cache invalidation for this client's own writes. These writes do not recall the client's read delegations,
+//! so the client must invalidate whatever they may change (CL-51).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,8 +11,8 @@ use eggs_proto::{InodeId, pb};
 use super::changes::{LeaseSequence, Place};
 use super::known::{SharedName, SharedNameCache};
 
-/// Something that an operation may change. The inodes that gained or lost a name are only known from the
-/// operation's result.
+/// A name or inode that a write operation may change. The inodes that gained or lost a name are only known
+/// from the operation's result.
 #[derive(Debug)]
 pub(super) enum WriteEffect {
     /// A name, and the attributes of its directory.
@@ -127,7 +127,8 @@ impl SharedNameCache {
         let ended = self.changes.advance();
         for (place, is_absent) in is_absent {
             let was_alone = self.changes.names.end(place, began, ended);
-            // If the hold was granted after the write began, another client may have created the name since.
+            // If the read delegation was granted after the write began, another client may have created the
+            // name since.
             let was_held = self.directories.get(&place.0).is_some_and(|directory| directory.since < began);
             let known =
                 if is_absent && was_alone && was_held { SharedName::Absent } else { SharedName::Unknown };

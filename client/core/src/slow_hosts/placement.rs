@@ -4,8 +4,8 @@ use crate::layout::Layout;
 
 /// Minimum size of a block whose progress shows the speed of its host. Smaller blocks fit into buffers.
 const LONG_BLOCK_BYTES: u32 = 512 << 10;
-/// Minimum number of hosts for leaving one out. With fewer hosts, the span would not survive the loss of
-/// another.
+/// Minimum number of hosts in the cluster for a span to leave out a slow one. With fewer hosts, the span
+/// would not survive the loss of another.
 const HOSTS_MIN: usize = 3;
 
 /// Returns whether the blocks of `layout` are large enough for their progress to show how fast their hosts

@@ -6,14 +6,14 @@
 
 use std::time::Duration;
 
-/// A block is far behind if its remaining bytes would take `BEHIND_FACTOR` times as long as the whole block
-/// would take on a typical host.
+/// A block transfer counts as far behind if its remaining bytes would take `BEHIND_FACTOR` times as long as
+/// the whole block would take on a typical host.
 const BEHIND_FACTOR: f64 = 3.0;
 /// Minimum duration of a transfer before its rate is compared. Earlier rates mostly reflect connection
 /// startup.
 const COMPARED_AFTER: Duration = Duration::from_millis(800);
-/// A host sends its replies in turns, so a fetch counts as skipped once the host has sent `TURNS` times the
-/// bytes that all running fetches have requested.
+/// A host alternates between the replies to its running fetches, so a fetch counts as skipped once the host
+/// has sent `TURNS` times the bytes that all running fetches have requested.
 const TURNS: u64 = 2;
 
 /// Progress of a running or completed transfer of a block, or of a range of a block.

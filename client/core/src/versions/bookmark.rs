@@ -14,8 +14,8 @@ use super::{KeyVersion, Kind, VersionId, number};
 pub struct Bookmark {
     /// All versions that began at or after this instant have been listed.
     before: u64,
-    /// The number of the living version that was listed, or 0. It may be older than dead versions, if its
-    /// directory was moved here.
+    /// The id number of the current (not deleted) version that was listed, or 0. That version may be older
+    /// than deleted versions, if its directory was moved to this path.
     top: u64,
     pub(super) has_null: bool,
     /// Start of the range of `died_at` times that has been read, which ends at `read_until`. A version that
@@ -70,8 +70,8 @@ impl Bookmark {
 
     pub(super) fn has_listed(&self, version: &KeyVersion) -> bool {
         let since = version.since().0;
-        // The reader has not seen the version above this gap. A bookmark from `Bookmark::at` is excepted: it
-        // is one nanosecond after its marker.
+        // The reader has not seen the newer version that ends this gap between versions. A bookmark from
+        // `Bookmark::at` is an exception, because it lies one nanosecond after its delete marker.
         let is_short_gap = version.kind == Kind::ImpliedMarker
             && since / TICK_NS == self.before / TICK_NS
             && since.saturating_add(1) != self.before;

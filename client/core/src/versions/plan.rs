@@ -15,8 +15,8 @@ use super::{KeyVersion, Kind, Reader, Step, VersionId};
 /// Maximum number of hidden `null` versions that one plan drops.
 const HIDDEN_MAX: usize = 256;
 
-/// Returns the operations that delete a key, to be sent in one write. `name` is the key's first name, and
-/// `marked` is the name that gets the delete marker.
+/// Returns the operations that delete a key, to be sent in one write. `name` is the first of the two file
+/// names that the key can have, and `marked` is the name that gets the delete marker.
 pub fn deletion(
     directory: InodeId,
     name: &Bytes,
@@ -26,7 +26,8 @@ pub fn deletion(
     let directory = directory.0;
     let unlink =
         |name| write_op::Op::Unlink(pb::Unlink { directory, name, expected: 0, spares_placeholder: true });
-    // Unlink the second name first, or an older file under it would be visible for an instant.
+    // Unlink the key's second file name first, or an older file under that name would be visible for an
+    // instant.
     let names = other_of_key(name).map(Bytes::from).into_iter().chain([name.clone()]);
     let marker = pb::AddMarker { directory, name: marked.clone(), attributes: Some(attributes) };
     names.map(unlink).chain([write_op::Op::AddMarker(marker)]).collect()
@@ -36,9 +37,9 @@ pub fn deletion(
 pub enum Plan {
     /// The key has no such version.
     Missing,
-    /// The given version would be restored, but its path has no living directory.
+    /// The given version would be restored, but no directory currently exists at its path.
     NeedsDirectory(Box<KeyVersion>),
-    /// The version is an implied marker, and the file below it cannot be restored.
+    /// The version is an implied delete marker, and the deleted file that it hides cannot be restored.
     Blocked,
     Drop(Box<Dropping>),
 }
@@ -50,13 +51,13 @@ pub struct Dropping {
     pub ops: Vec<pb::DropVersion>,
     /// Whether `ops` drops only some of the versions that `version` hides, so that another plan must follow.
     pub is_partial: bool,
-    /// Set if the newest remaining version cannot be restored in place. From level 5 on, a copy of
-    /// [`Planner::left`] stands in for it under the new name. If this operation fails, the version stays
-    /// under an implied marker.
+    /// Set if the newest remaining version cannot be restored in place. From feature level 5 on, a copy of
+    /// [`Planner::left`] stands in for that version under the new name. If this operation fails, the version
+    /// stays hidden by an implied delete marker.
     pub undelete: Option<pb::UndeleteInode>,
 }
 
-/// Finds a version in the steps of a [`Reader`], along with the other versions that dropping it affects. The
+/// Finds a version in the output of a [`Reader`], along with the other versions that dropping it affects. The
 /// path must have versioning.
 #[derive(Debug)]
 pub struct Planner {
@@ -65,7 +66,7 @@ pub struct Planner {
     /// The newest version that remains after the drop.
     left: Option<KeyVersion>,
     hidden: Vec<KeyVersion>,
-    /// The copies that stand in for the version, newest first.
+    /// The file copies that were made to restore the version and now represent it, newest first.
     stand_ins: Vec<KeyVersion>,
 }
 
@@ -150,14 +151,14 @@ impl Dropping {
     }
 }
 
-/// Returns whether `version` needs a drop operation. An implied marker on top does not: it disappears when
-/// the file below it is restored.
+/// Returns whether `version` needs a drop operation. An implied delete marker that is the latest version does
+/// not, because it disappears when the file that it hides is restored.
 fn is_stored(version: &KeyVersion) -> bool {
     version.kind != Kind::ImpliedMarker || !version.is_latest
 }
 
-/// Returns the operation that drops `version`. The shard can only check `staying` if it is dead and in the
-/// same directory.
+/// Returns the operation that drops `version`. The shard can only check the remaining version `staying` if
+/// that is a deleted entry in the same directory.
 fn drop_of(reader: &Reader, version: &KeyVersion, staying: Option<&KeyVersion>) -> pb::DropVersion {
     let newest =
         staying.filter(|staying| staying.directory == version.directory && staying.entry.died_at != 0);

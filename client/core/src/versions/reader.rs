@@ -1,9 +1,10 @@
 //! Reads the versions of one key, newest first, keeping one page in memory for each of its names and
 //! directories.
 //!
-//! The living map and the dead map need separate requests, and a file moves between them when it is replaced
-//! or restored. The living map is therefore read before and after the first pages of the dead maps, and after
-//! each later page with an entry that its file has left.
+//! A directory's current entries (living map) and deleted entries (dead map) need separate requests, and a
+//! file moves between them when it is replaced or restored. The current entries are therefore read before and
+//! after the first pages of deleted entries, and again after each later page with an entry whose file has
+//! since been restored or moved.
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;
@@ -27,8 +28,8 @@ enum VersionReadPhase {
     FirstPages,
     LivingAgain,
     Streaming,
-    /// The living map is read again, because a file in the last page may have been restored since the stream
-    /// began.
+    /// The current entries are read again, because a file in the last page of deleted entries may have been
+    /// restored since the listing began.
     Revived,
 }
 
@@ -37,7 +38,7 @@ enum VersionReadPhase {
 enum WantedVersions {
     All,
     After(VersionId),
-    /// The versions below the implied marker with this number. The marker may no longer exist.
+    /// The versions older than the implied delete marker with this id number. The marker may no longer exist.
     From(InodeId),
     /// The stored versions that began before this instant.
     Before(Time),
@@ -48,18 +49,20 @@ enum WantedVersions {
 #[derive(Debug)]
 pub struct Reader {
     place: Place,
-    /// The key's first name, and its second name unless that is too long.
+    /// The file names under which the key can be stored: its first name, and its second name unless that is
+    /// too long.
     names: Vec<Bytes>,
     now: Time,
     phase: VersionReadPhase,
     rereads: usize,
-    /// The entries that currently have one of the names.
+    /// The current (not deleted) directory entries under the key's file names.
     living: Vec<pb::Entry>,
     stays: Vec<Stay>,
     sources: Vec<VersionSource>,
     /// Entries to process before the entries of `sources`.
     next: VecDeque<(InodeId, pb::Entry)>,
-    /// Source for the contents of a hard link, which are processed before anything else.
+    /// Reads the successive contents of a hard-linked file from its hidden directory (anchor). They are
+    /// processed before any other entry.
     anchor: Option<VersionSource>,
     stack: Stack,
     wanted: WantedVersions,
@@ -104,7 +107,8 @@ impl Reader {
         reader
     }
 
-    /// Sets the stays explicitly, for a path whose directories may have been moved.
+    /// Sets the periods (stays) during which each directory was at the path, for a path whose directories may
+    /// have been moved.
     #[must_use]
     pub fn with_stays(mut self, stays: Vec<Stay>) -> Reader {
         self.stays = stays;
@@ -112,8 +116,8 @@ impl Reader {
         self
     }
 
-    /// Starts below version `id`, even if it has been dropped since. If no trace of it is left, starts at the
-    /// newest version.
+    /// Starts with the versions older than `id`, even if `id` has been dropped since. If no trace of it is
+    /// left, starts at the newest version.
     #[must_use]
     pub fn after(self, id: VersionId) -> Reader {
         match id {
@@ -182,8 +186,8 @@ impl Reader {
                 (Step::Version(version), WantedVersions::After(id)) if version.id == id => {
                     self.wanted = WantedVersions::All;
                 }
-                // Older versions may have been restored since, so they are not all below this version in the
-                // dead map.
+                // Older versions may have been restored since, so they do not all follow this version in the
+                // list of deleted entries.
                 (Step::Passed(version), WantedVersions::After(id))
                     if version.id == id && version.entry.at_key().stands_for == 0 =>
                 {
@@ -244,13 +248,14 @@ impl Reader {
         self.sought.take_if(|_| self.stack.has_top && is_plain)
     }
 
-    /// Skips ahead to the dead entry `entry`, unless there may be a `null` version above it, which would hide
-    /// the `null` versions below.
+    /// Skips ahead to the deleted entry `entry`, unless there may be a newer `null` version, which would hide
+    /// the older `null` versions.
     pub fn skip_to(&mut self, entry: &pb::Entry) {
         let Some(versioning) = self.place.versioned.as_ref().map(|versioned| &versioned.versioning) else {
             return;
         };
-        // A version in a removed directory may have stand-ins above it.
+        // A version in a removed directory may be represented by newer copies (stand-ins), which must not be
+        // skipped.
         if self.stays.len() > 1
             || !versioning.is_on()
             || versioning.changes.last() > Some(&entry.version_since().0)
@@ -268,8 +273,8 @@ impl Reader {
         self.sources.clear();
     }
 
-    /// Returns whether the reader saw an entry that its file had left. That file may have been restored and
-    /// deleted again behind the reader's position, or restored together with its directory.
+    /// Returns whether the reader saw a deleted entry whose file is no longer there. That file may have been
+    /// restored and deleted again in the part already read, or restored together with its directory.
     pub fn has_met_departed(&self) -> bool {
         self.has_met_departed
     }
@@ -278,13 +283,14 @@ impl Reader {
         &self.place
     }
 
-    /// Returns the key's first name, and its second name if it has one.
+    /// Returns the file names under which the key can be stored: its first name, and its second name if it
+    /// has one.
     pub fn names(&self) -> &[Bytes] {
         &self.names
     }
 
-    /// Returns a `DropVersion` for `directory` that only records up to which `died_at` its dead entries were
-    /// read.
+    /// Returns a `DropVersion` for `directory` that only records up to which `died_at` its deleted entries
+    /// were read.
     pub(super) fn seen_in(&self, directory: InodeId) -> pb::DropVersion {
         let seen_until = |name: Option<&Bytes>| {
             let mut sources = self.sources.iter().filter(|source| source.stay.directory == directory);
@@ -298,8 +304,8 @@ impl Reader {
         }
     }
 
-    /// Returns the name under which a file can be restored once `unlinked` is removed. The second name is
-    /// only used while a directory has the first.
+    /// Returns the name under which a file can be restored once `unlinked` is removed. The key's second file
+    /// name is only used while a directory occupies the first.
     pub(super) fn free_name(&self, unlinked: Option<&pb::VersionEntry>) -> Option<Bytes> {
         let staying =
             self.living.iter().filter(|entry| unlinked.is_none_or(|unlinked| unlinked.name != entry.name));
@@ -312,7 +318,8 @@ impl Reader {
         }
     }
 
-    /// Returns the part of a version's entry that dropping the version covers, or `None` for the whole entry.
+    /// Returns the interval of an entry's lifetime that dropping this version covers, or `None` for the whole
+    /// entry.
     pub(super) fn dropped_part(&self, version: &KeyVersion) -> Option<pb::Interval> {
         let since = version.since().0;
         if version.kind == Kind::ImpliedMarker {
@@ -414,7 +421,7 @@ impl Reader {
         }
     }
 
-    /// Queues a file that has been restored as the next version, since all versions above it were dropped.
+    /// Queues a file that has been restored as the next version, since all newer versions were dropped.
     fn take_revived(&mut self, entries: Vec<pb::Entry>) {
         self.phase = VersionReadPhase::Streaming;
         let is_ahead =
@@ -425,8 +432,8 @@ impl Reader {
         }
     }
 
-    /// Starts streaming versions. `before` is the second-to-last listing of the living map. An entry that was
-    /// deleted or replaced after the first pages were read appears only there.
+    /// Starts streaming versions. `before` is the second-to-last listing of the current entries. An entry
+    /// that was deleted or replaced after the first pages were read appears only in `before`.
     fn begin_stream(&mut self, mut before: Vec<pb::Entry>) {
         self.phase = VersionReadPhase::Streaming;
         let Some(directory) = self.place.living else { return };

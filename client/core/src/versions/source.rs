@@ -12,8 +12,8 @@ use super::{Bookmark, Stay, Versioned, began_at, identity, is_version};
 /// Number of entries in the first page. It is small because most requests concern one of the newest versions.
 const FIRST_PAGE: u32 = 16;
 const PAGE_MAX: u32 = 512;
-/// Number of entries to request from the living map. Hosts of 0.3.0 list all names with the prefix, but only
-/// names that no key maps to can sort between the two names of a key.
+/// Number of current entries to request for a key. Hosts running 0.3.0 list all names with the prefix, but
+/// only names that no key maps to can sort between the two file names of a key.
 const LIVING_PAGE: u32 = 4;
 
 #[derive(Debug)]
@@ -27,16 +27,19 @@ pub(super) struct VersionSource {
     pub before: Option<u64>,
     /// The latest `died_at` of any entry that was read.
     pub seen_until: u64,
-    /// If the directory is an anchor, the hard link whose versions are being read, and the link's directory.
+    /// If the directory is the hidden directory of a hard-linked file (anchor): the hard link whose versions
+    /// are being read, and the link's directory.
     pub link: Option<(InodeId, pb::Entry)>,
-    /// Whether the living map is read next. Its entry is an old version if the directory was moved away.
+    /// Whether the name's current entry is read next. That entry is an old version of the key if the
+    /// directory was moved away.
     reads_living: bool,
-    /// The living entry, held back until the first page of dead entries arrives, which may contain it too.
+    /// The name's current entry, held back until the first page of deleted entries arrives, because that page
+    /// may contain the same entry.
     living: Option<pb::Entry>,
     page: u32,
 }
 
-/// Returns a request for the living entries with the given `names`, which must be sorted.
+/// Returns a request for the current (not deleted) entries with the given `names`, which must be sorted.
 pub(super) fn list_of(directory: InodeId, names: Vec<Bytes>) -> pb::List {
     pb::List {
         directory: directory.0,
@@ -64,7 +67,8 @@ impl VersionSource {
         }
     }
 
-    /// Returns a source for the anchor of `link`, or `None` if the entry is not a hard link.
+    /// Returns a source of versions for the hidden directory (anchor) of the hard link `link`, or `None` if
+    /// the entry is not a hard link.
     pub fn of_link(directory: InodeId, link: &pb::Entry) -> Option<VersionSource> {
         let linked = link.attributes.as_ref()?.linked.filter(|_| InodeId(link.target).is_link())?;
         let stay = Stay { time: link.part.unwrap_or(link.life()), ..Stay::always(InodeId(linked.anchor)) };
@@ -115,7 +119,7 @@ impl VersionSource {
         self.seen_until = reply.entries.iter().map(|entry| entry.died_at).fold(self.seen_until, u64::max);
         let living = self.living.take();
         if let Some(living) = &living {
-            // Entries that were deleted or replaced after the living map was read are newer than this
+            // Entries that were deleted or replaced after the current entry was read are newer than this
             // listing, so skip them.
             reply
                 .entries

@@ -6,8 +6,8 @@ use eggs_proto::{Time, pb};
 
 use super::{KeyVersion, Kind, Step, VersionId, number};
 
-/// Minimum gap between versions that shows as a delete marker. Listings have times in milliseconds and
-/// clients sort by them, so a shorter gap must not show one.
+/// Minimum time gap between two versions that is shown as a delete marker. Listings have times in
+/// milliseconds and clients sort by them, so a shorter gap must not show a marker.
 pub(super) const TICK_NS: u64 = 1_000_000;
 
 #[derive(Debug, Default)]
@@ -15,14 +15,14 @@ pub(super) struct Stack {
     pub has_top: bool,
     pub has_null: bool,
     pub ready: VecDeque<Step>,
-    /// Copies that are waiting for the version that they stand in for.
+    /// File copies that stand in for an older version which has not been read yet.
     pub stand_ins: Vec<KeyVersion>,
     /// When the previously pushed entry began, even if it is dropped.
     newer_since: Option<Time>,
 }
 
-/// Returns the start time of the version that `entry` stands in for, if it is a copy. Under a later path, a
-/// copy is a version of its own.
+/// Returns the start time of the version that `entry` stands in for, if the entry is a copy of that version.
+/// Under a path that it only got later, the copy is a version of its own.
 fn stands_for(entry: &pb::Entry) -> Option<Time> {
     let is_at_first_path = entry.version_since().0 == entry.life().since;
     Some(Time(entry.at_key().stands_for)).filter(|since| !since.is_unset() && is_at_first_path)
@@ -49,7 +49,8 @@ impl Stack {
         self.show(version, copies);
     }
 
-    /// Emits the waiting copies as versions of their own, because their original no longer exists.
+    /// Emits the copies that stand in for an older version as versions of their own, because that original no
+    /// longer exists.
     pub fn flush(&mut self) {
         for copy in std::mem::take(&mut self.stand_ins) {
             self.show(copy, Vec::new());
@@ -69,7 +70,7 @@ impl Stack {
         self.ready.push_back(if is_hidden { Step::Passed(version) } else { Step::Version(version) });
     }
 
-    /// Adds an implied marker if the key had no object after `version`.
+    /// Adds an implied delete marker if the key had no object after `version`.
     fn imply_marker(&mut self, version: &KeyVersion) {
         let entry = &version.entry;
         let end = entry.version_until().0;

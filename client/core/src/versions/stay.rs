@@ -9,10 +9,11 @@ use eggs_proto::{InodeId, pb};
 #[non_exhaustive]
 pub struct Stay {
     pub directory: InodeId,
-    /// The period. It is open-ended unless the directory or one of its ancestors was moved away.
+    /// The period during which the path led to the directory. The period is open-ended unless the directory
+    /// or one of its ancestors was moved away.
     pub time: Interval,
-    /// `time`, extended by the periods before and after it in which no key showed the directory's entries. A
-    /// drop covers those periods too, so that space is freed.
+    /// `time`, extended by the periods before and after it in which no key showed the directory's entries.
+    /// Dropping a version covers those periods too, so that space is freed.
     pub claim: Interval,
 }
 
@@ -21,12 +22,13 @@ impl Stay {
         Stay { directory, time: Interval::ALWAYS, claim: Interval::ALWAYS }
     }
 
-    /// Returns the stay of the subdirectory that `entry` points to, if the subdirectory was at this path.
+    /// Returns the period (stay) during which the subdirectory that `entry` points to was at this path, if it
+    /// ever was.
     pub fn below(self, entry: &pb::Entry) -> Option<Stay> {
         let pb::KeyState { arrived_at, has_left, .. } = entry.at_key();
         let directory = InodeId(entry.target);
-        // If none of these holds, the directory was restored under this name, or it took its versions along
-        // below level 5.
+        // If none of these conditions is true, the directory was restored under this name, or it was moved
+        // below feature level 5 and its versions moved with it.
         let has_versions = entry.died_at == 0 || entry.owned || has_left;
         let named_at = if entry.came_from.is_none() { entry.created_at } else { arrived_at };
         let was_there = !self.time.within(Interval { since: named_at, ..entry.life() }).is_empty();
@@ -35,7 +37,8 @@ impl Stay {
         (directory.is_directory() && has_versions && was_there).then_some(stay)
     }
 
-    /// Returns the entry of a file or a marker, clipped to the period of this stay.
+    /// Returns the entry of a file or a delete marker, clipped to the period during which the directory was
+    /// at this path.
     pub fn clip(self, mut entry: pb::Entry) -> Option<pb::Entry> {
         let life = entry.life();
         let part = life.within(self.time);
@@ -46,7 +49,8 @@ impl Stay {
         (part == life || !part.is_empty()).then_some(entry)
     }
 
-    /// Returns the interval that dropping `part` of an entry covers.
+    /// Returns the time interval that is dropped when the interval `part` of an entry's lifetime is dropped,
+    /// including adjacent periods in which no key showed the entry.
     pub(super) fn widen(self, part: Interval, life: Interval) -> Interval {
         let since = if part.since == self.time.since { self.claim.since } else { part.since };
         // A file that still exists elsewhere must not be unlinked.
@@ -56,10 +60,11 @@ impl Stay {
     }
 }
 
-/// Returns the part of a hard link's lifetime during which it pointed to `content`, an entry of its anchor.
+/// Returns the part of a hard link's lifetime during which it pointed to `content`, an entry in the file's
+/// hidden directory (anchor).
 pub(super) fn behind_link(link: &pb::Entry, content: pb::Entry) -> Option<pb::Entry> {
     let shown = link.part.unwrap_or(link.life());
-    // Below level 5, all contents were one version.
+    // Below feature level 5, all successive contents of a hard-linked file counted as one version.
     let part = shown.within(Interval { since: content.at_key().arrived_at, ..content.life() });
     let mut state = link.at_key();
     state.left_gap &= part.until == shown.until;

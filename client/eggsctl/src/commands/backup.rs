@@ -185,8 +185,8 @@ impl BackupRm {
     }
 }
 
-/// Returns a waiter that reports progress. Without a terminal, a backup of normal duration prints no
-/// progress, so that cron has nothing to mail.
+/// Returns a helper that waits for a backup and reports its progress. Without a terminal, a backup of normal
+/// duration prints no progress, so that cron has nothing to mail.
 fn wait<'a>(context: &CommandContext, client: &'a Client) -> Wait<'a> {
     let quiet_for = if std::io::stderr().is_terminal() { Duration::ZERO } else { QUIET_FOR };
     let began = Instant::now();

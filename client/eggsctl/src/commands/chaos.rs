@@ -105,7 +105,7 @@ impl ChaosUmountArgs {
     }
 }
 
-/// Change the knobs of running mounts, and print them
+/// Change the fault-injection settings (knobs) of running mounts, and print them
 ///
 /// Knobs that are not given keep their values, except that --preset resets all but the seed. The CHAOSFS_
 /// variables have no effect here.
@@ -131,11 +131,11 @@ impl Set {
     }
 }
 
-/// Bring the views of all clients of a backing up to date, instead of sleeping
+/// Bring the views of all clients of a backing directory up to date, instead of sleeping
 #[derive(Debug, Args)]
 struct Settle {
-    /// A mount of the backing, or a path in it
-    /// [default: those of `chaos run`, else all below $MOUNT_BASE, else all]
+    /// A mount of the backing directory, or a path in it [default: the mounts of `chaos run`, else all below
+    /// $MOUNT_BASE, else all]
     #[arg(value_name = "MOUNTPOINT")]
     mountpoints: Vec<PathBuf>,
 }
@@ -164,7 +164,8 @@ struct ChaosDemoArgs {
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum DemoName {
-    /// Show the backing and the views of two clients side by side, while one client writes and renames
+    /// Show the backing directory and the views of two clients side by side, while one client writes and
+    /// renames
     Race,
     /// Two clients create the same Python environment: it breaks, and then works under a lock
     Venv,

@@ -53,8 +53,8 @@ impl CloseArgs {
         }
         client.close_cluster().await?;
         context.out.line("the cluster is closed")?;
-        // Fetch the map again, because a host that went down a moment ago may only show as down in the new
-        // one.
+        // Fetch the cluster map again, because a host that went down a moment ago may only show as down in
+        // the new map.
         let map = client.cluster_map().await.unwrap_or(map);
         let unreachable = unreachable(&map);
         if !unreachable.is_empty() {

@@ -55,7 +55,7 @@ impl CompleteArgs {
         std::process::exit(DONE.into())
     }
 
-    /// The beginning of the last word that stays in the line.
+    /// Returns the beginning of the last word that the shell does not replace with the completion.
     fn kept(&self) -> Option<String> {
         match &self.part {
             Some(part) => words(self.line.strip_suffix(part.as_str())?).pop(),
@@ -64,7 +64,8 @@ impl CompleteArgs {
     }
 }
 
-/// Returns the registry given on the line, or else the one that other commands would use.
+/// Returns the registry addresses given on the command line being completed, or else those that other
+/// commands would use.
 fn shuckle(asked: &CompletionRequest, context: &CommandContext) -> Option<Vec<String>> {
     match &asked.shuckle {
         Some(typed) => typed.split(',').map(|address| shuckle_address(address).ok()).collect(),
@@ -153,7 +154,8 @@ fn leads_to_deleted(entry: &Entry) -> bool {
     if entry.died_at.is_some() { entry.owned } else { entry.target.is_directory() }
 }
 
-/// Returns the group names. Shard numbers are offered only once something was typed, because there are many.
+/// Returns the names of the replication groups. Shard numbers are offered only once something was typed,
+/// because there are many.
 fn groups(typed: &str) -> Vec<String> {
     let words = ["all", "crossdir", "shuckle"].map(str::to_owned).into_iter();
     let numbers = (0..SHARDS).map(|number| number.to_string()).filter(|_| !typed.is_empty());

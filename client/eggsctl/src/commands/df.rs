@@ -50,7 +50,7 @@ struct JsonDf {
     disks: Vec<Disk>,
     /// The status of the garbage collection of deleted files.
     collection: Collection,
-    /// Left out if the shards have not answered in time.
+    /// The totals of files, directories and bytes. Omitted if the shards have not answered in time.
     #[serde(skip_serializing_if = "Option::is_none")]
     totals: Option<JsonTotals>,
 }

@@ -210,7 +210,8 @@ impl DiskArgs {
             DiskCommand::SetLosses { losses, yes, secret } => {
                 let client = context.admin(&secret).await?;
                 let map = heard_map(client).await?;
-                // A script that asks for more redundancy gets no warning.
+                // Only warn about the later cost of more redundancy when run interactively, and not in a
+                // script.
                 let later_cost = losses.0.and_then(|losses| later_cost_of_losses(&map, losses));
                 if let Some(warning) = later_cost.filter(|_| is_interactive()) {
                     crate::output::complain(&format!("warning: {warning}"));
@@ -280,7 +281,8 @@ impl DiskSelectionArgs {
         let client = context.admin(&self.secret).await?;
         let map = heard_map(client).await?;
         let ids = self.ids(&map)?;
-        // A disk that was written off counts towards the redundancy target until it is forgotten.
+        // A disk that was written off as lost counts towards the redundancy target until it is removed from
+        // the list with `disk forget`.
         let is_written_off =
             |disk: &pb::BlockServiceInfo| ids.contains(&disk.id) && flags::is_written_off(disk.flags);
         if map.block_services.iter().any(is_written_off) {

@@ -1,4 +1,4 @@
-//! `down`: stops what `up` started.
+//! `down`: stops the cluster that `up` started.
 
 use std::path::{Path, PathBuf};
 use std::time::Instant;

@@ -79,7 +79,7 @@ impl DuArgs {
         let options = TotalsOptions::new().report_depth(depth).with_deleted(self.past).exact(self.exact);
         let json = self.json.json;
         let human = self.human.human;
-        // The first stored totals are the oldest ones.
+        // Remember the first stored totals that were used instead of exact sums, because they are the oldest.
         let first_stored = Arc::new(OnceLock::new());
         let noted = Arc::clone(&first_stored);
         let with_past = self.past;
@@ -125,7 +125,8 @@ impl DuArgs {
             // again.
             let options = options.clone().stored(first_stored.get().is_some());
             let summed = trees.totals(&view, path, &options).await;
-            // Print the remark first, because a failure may end the command after stored totals were printed.
+            // Print the warning about outdated totals first, because a failure may end the command after such
+            // totals were printed.
             if let Some(remark) = first_stored.get().and_then(stored_remark).filter(|_| !has_remarked) {
                 context.out.remark(remark);
                 has_remarked = true;

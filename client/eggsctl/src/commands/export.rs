@@ -91,8 +91,8 @@ impl ExportArgs {
     }
 }
 
-/// Lists the exports. While the cluster is in doubt the janitor does not process exports and cannot report
-/// that as their problem, so this function adds it.
+/// Lists the exports. While the cluster suspects a clock jump or a restore (a doubt), the janitor does not
+/// process exports and cannot report that as their problem, so this function adds that problem.
 async fn exports(client: &Client) -> Outcome<Vec<eggs_client::Export>> {
     let mut exports = client.exports().await?;
     let map = client.cluster_map().await?;

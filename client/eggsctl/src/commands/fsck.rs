@@ -23,8 +23,8 @@ use crate::output::{count, counts};
 /// The number of directories includes deleted directories, which are not reachable from the root.
 #[derive(Debug, Args)]
 pub struct FsckArgs {
-    /// Also list the buckets, and report objects among their blocks that belong to no file. Nothing is
-    /// erased. Needs the cluster secret
+    /// List the buckets too, and report objects among their blocks that belong to no file. Nothing is erased.
+    /// Needs the cluster secret
     #[arg(long)]
     buckets: bool,
     #[command(flatten)]

@@ -119,7 +119,7 @@ struct JsonDue {
     inode: String,
     died_at_ns: u64,
     died_at: Option<String>,
-    /// The size of the file, if it is removed with the name.
+    /// The size of the file, if removing this name also removes the file.
     size: u64,
 }
 

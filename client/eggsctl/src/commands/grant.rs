@@ -22,11 +22,11 @@ const SHOWN_AFTER: Duration = Duration::from_secs(3);
 /// Give a user or group a role in a directory and everything below it
 ///
 /// Grants add to the user's role in the cluster, and follow a directory when it is moved. After the first
-/// grant on a directory, the janitor marks everything in it, and this command waits for that to finish. From
-/// then on, anything that is moved into or out of the directory is copied. Unsigned S3 requests have the
-/// grants of the user `anonymous`, and in snapshots the grants of `anonymous-history`. Cluster admins can
-/// grant anywhere, and the admins of a directory can grant within it. Example: eggsctl grant ann /team/x
-/// writer
+/// grant on a directory, the janitor marks everything in it as covered by the directory's grants, and this
+/// command waits for that to finish. From then on, anything that is moved into or out of the directory is
+/// copied. Unsigned S3 requests have the grants of the user `anonymous`, and in snapshots the grants of
+/// `anonymous-history`. Cluster admins can grant anywhere, and the admins of a directory can grant within it.
+/// Example: eggsctl grant ann /team/x writer
 #[derive(Debug, Args)]
 pub struct GrantArgs {
     /// The user's name, as `eggsctl user ls` prints it, or group:NAME
@@ -38,7 +38,7 @@ pub struct GrantArgs {
     /// The user's role in the directory. Replaces an earlier grant on this directory
     #[arg(value_name = "ROLE", value_enum)]
     role: GrantedRole,
-    /// Do not wait until the tree is marked
+    /// Do not wait until the janitor has applied the grant to the whole tree
     #[arg(long)]
     no_wait: bool,
     #[command(flatten)]

@@ -48,7 +48,7 @@ enum KeySubcommand {
     /// Remove a key
     #[command(visible_alias = "remove")]
     Rm {
-        /// Remove the key only if it has this number
+        /// Remove the key only if it has this version number
         #[arg(long = "if", value_name = "NUMBER")]
         number: Option<u64>,
         /// The key
@@ -82,7 +82,7 @@ enum KeySubcommand {
 
 #[derive(Debug, Args)]
 struct KeyPut {
-    /// Set the key only if it has this number
+    /// Set the key only if it has this version number
     #[arg(long = "if", value_name = "NUMBER")]
     number: Option<u64>,
     /// Set the key only if it does not exist
@@ -224,8 +224,8 @@ fn line(directory: &ClusterPath, change: &KeyChange, json: bool) -> String {
     }
 }
 
-/// Returns a JSON object with the key's path and number. The number is a string, because many JSON parsers
-/// would round it.
+/// Returns a JSON object with the key's path and version number. The number is a string, because many JSON
+/// parsers would round it.
 fn numbered(path: &ClusterPath, number: u64) -> Value {
     with_path(path.as_bytes(), json!({ "number": number.to_string() }))
 }

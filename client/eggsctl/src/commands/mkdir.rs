@@ -26,8 +26,8 @@ pub struct MkdirArgs {
     /// directory
     #[arg(long)]
     spread: bool,
-    /// With -p, undo --spread on an existing directory: new entries are placed on the directory's own shard.
-    /// Existing entries stay where they are
+    /// Undo --spread on an existing directory (needs -p): new entries are placed on the directory's own
+    /// shard. Existing entries stay where they are
     #[arg(long, requires = "parents", conflicts_with = "spread")]
     no_spread: bool,
     /// Directories to create

@@ -120,12 +120,12 @@ pub struct MountArgs {
     /// Do not allow programs to be run from the mount
     #[arg(long)]
     no_exec: bool,
-    /// As root: honor the setuid and setgid bits of programs. Anyone who may write to the directory can then
-    /// become root on this host
+    /// Honor the setuid and setgid bits of programs (root only). Anyone who may write to the directory can
+    /// then become root on this host
     #[arg(long)]
     suid: bool,
-    /// As root: allow device files to be opened. Anyone who may write to the directory can then access this
-    /// host's devices
+    /// Allow device files to be opened (root only). Anyone who may write to the directory can then access
+    /// this host's devices
     #[arg(long)]
     dev: bool,
     /// Keep file handles valid, so that an NFS server can export the mount. They are stored in the cache
@@ -192,7 +192,8 @@ enum MountProcessRole {
     Parent,
     /// Serves the mount.
     Child,
-    /// Serves the mount, logs to standard error, and never unmounts. Also started by `eggs-csi mounter`.
+    /// Serves the mount, logs to standard error, and never unmounts. `eggs-csi mounter` also starts processes
+    /// with this role.
     Kept,
 }
 

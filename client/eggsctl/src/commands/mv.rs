@@ -47,8 +47,8 @@ impl MvArgs {
         let replace = if self.no_clobber { Replace::Refuse } else { Replace::File };
         let mut noted = None;
         for source in &sources {
-            // Print exposure notes only once per source directory, since all its files would get the same
-            // notes.
+            // Print the notes about files that now fall under an `expire` policy or a share link only once
+            // per source directory, since all its files would get the same notes.
             let is_new = noted != Some(source.parent()) || is_directory_itself(client, source).await;
             let before = if is_new { Some(exposure::of(client, source).await) } else { None };
             let moved = move_one((context, client), source, destination, into, replace).await;
@@ -98,7 +98,8 @@ async fn move_one(
     if source == &to || is_link_to(client, source, &to).await {
         return Err(CommandFailure::refused(source, "source and destination are the same file"));
     }
-    // `mv file new/` is a mistake, `mv directory new/` is not.
+    // A trailing slash on a new name is a mistake for a file (`mv file new/`), but not for a directory (`mv
+    // directory new/`).
     if destination.means_directory() && !into && !client.stat(source).await.about(source)?.is_directory() {
         return Err(CommandFailure::refused(format!("{destination}/"), "not a directory"));
     }

@@ -164,7 +164,7 @@ impl PolicyArgs {
 /// Prints the policies of a directory, or of all directories that match a pattern.
 async fn get(context: &CommandContext, trees: &Trees, typed: &ClusterPath, json: bool) -> Outcome {
     let paths = glob::expand(&trees.client().at(Time::ZERO), std::slice::from_ref(typed)).await?;
-    // A pattern counts as a pattern even if it has only one match.
+    // Treat the argument as a glob pattern even if it matched only one directory.
     let is_pattern = paths != [typed.clone()];
     let out = &context.out;
     for (index, path) in paths.iter().enumerate() {

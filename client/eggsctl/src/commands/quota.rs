@@ -13,8 +13,8 @@ use crate::failure::{CommandFailure, Outcome};
 use crate::output::{JsonPath, JsonStored, percent, size, stored_remark, table};
 use crate::stderr::warn;
 
-/// Sizes below this get a warning if they have no unit, because a user who types `--history 50` may mean
-/// gigabytes, days or versions.
+/// Quota sizes below this get a warning if they have no unit, because a user who types `--history 50` may
+/// mean gigabytes, days or versions.
 const UNWARNED_BYTES_MIN: u64 = 1000;
 
 /// Limit the bytes, files and history of a directory

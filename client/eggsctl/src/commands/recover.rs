@@ -41,16 +41,16 @@ pub struct RecoverArgs {
 #[derive(Debug, Serialize)]
 struct JsonRecover {
     hosts: Vec<JsonHost>,
-    /// Total number of entries in all logs on this host.
+    /// Total number of entries in all replication logs on this host.
     entries: u64,
-    /// Number of groups that have a majority without the lost hosts.
+    /// Number of replication groups that have a majority without the lost hosts.
     live: usize,
-    /// Number of groups that have no majority and survive only on this host. They resume service if
-    /// `recovered` is true.
+    /// Number of replication groups that have no majority and survive only on this host. They resume service
+    /// if `recovered` is true.
     alone: usize,
-    /// Number of groups that have no majority and also survive on other hosts.
+    /// Number of replication groups that have no majority and also survive on other hosts.
     elsewhere: usize,
-    /// Number of groups that have no majority and in which this host has no vote.
+    /// Number of replication groups that have no majority and in which this host has no vote.
     no_vote: usize,
     recovered: bool,
 }

@@ -91,7 +91,7 @@ impl RestoreArgs {
         }
     }
 
-    /// Prepares the restore. If several lines of backups have diverged, asks the user to choose one.
+    /// Prepares the restore. If several series (lines) of backups have diverged, asks the user to choose one.
     async fn prepare(
         &self,
         context: &CommandContext,

@@ -48,7 +48,7 @@ impl RmArgs {
             self.paths.clone()
         };
         for path in &paths {
-            // With `--interactive`, remove a path only after an explicit yes.
+            // If `--interactive` is given, remove a path only after an explicit yes.
             if !self.interactive || prompt::yes(&format!("eggsctl: rm: remove {path}?")).await? {
                 context.out.note(self.remove(&trees, path).await)?;
             }

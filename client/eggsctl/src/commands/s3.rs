@@ -59,7 +59,7 @@ enum AccessKeyCommand {
 
 #[derive(Debug, Args)]
 struct KeyAdd {
-    /// The user whose rights the key has [default: that of your login]
+    /// The user whose rights the key has [default: the user of your login]
     #[arg(value_name = "USER")]
     user: Option<String>,
     /// Add the user with this role, and without a login, if there is no such user
@@ -168,7 +168,7 @@ impl KeyAdd {
                 profile
             }
         };
-        // Without `s3v4`, boto3 signs URLs with SigV2, which covers less of a request.
+        // Specify `s3v4`, because otherwise boto3 signs URLs with SigV2, which covers less of a request.
         out.line(format_args!(
             "[profile {profile}]\naws_access_key_id = {}\naws_secret_access_key = {secret}\nendpoint_url = {}\nregion = us-east-1\n\
              s3 =\n  signature_version = s3v4\n  addressing_style = path",
@@ -186,7 +186,7 @@ impl KeyAdd {
         let keep = policies.retention.and_then(|retention| retention.kept?.keep_ns);
         if keep != Some(0) && !self.read_only {
             let keep = match keep {
-                // No policy is set yet. A new cluster gets its first policy within seconds.
+                // No retention policy is set yet. A new cluster gets its first policy within seconds.
                 None => "in history".to_owned(),
                 Some(eggs_proto::retention::ALL_TIME) => "for good".to_owned(),
                 Some(keep) => format!("for {}", times::duration_text(std::time::Duration::from_nanos(keep))),

@@ -34,7 +34,7 @@ pub struct ScrubArgs {
 
 #[derive(Debug, Serialize)]
 struct JsonScrub {
-    /// Number of shards that this round has checked, out of 256.
+    /// Number of shards that the current scrub pass has checked, out of 256.
     shards_done: u64,
     bytes_checked: u64,
     /// Same as `bytes_checked`, under the name that `repairs` uses.

@@ -226,7 +226,7 @@ fn replicas(view: &View<'_>, place: &pb::GroupPlace, stores: &[u64]) -> String {
 const GROUPS_HELP: &str =
     "0 to 255, a range as in 0-15, `crossdir`, `shuckle`, `all`; separate several with commas";
 
-/// Groups selected on the command line, such as `7`, `0-15`, `1,2,crossdir` or `all`.
+/// Replication groups selected on the command line, such as `7`, `0-15`, `1,2,crossdir` or `all`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct GroupSelection(Vec<GroupId>);
 

@@ -31,7 +31,8 @@ pub struct ShareArgs {
     command: Option<ShareCommand>,
     /// The file or directory
     #[arg(value_name = "PATH", required = true)]
-    // Parsed after clap, so that `--password mine /a` gets the error of `typed_password`.
+    // The path is parsed after clap has run, so that `--password mine /a` gets the error from
+    // `typed_password` instead of an error about the path.
     path: Option<OsString>,
     /// How long the link works, or until when: 12h, 30d, 2027-06-30; at most 366d
     #[arg(long = "for", value_name = "TIME", value_parser = lifetime, default_value = "7d")]
@@ -45,7 +46,7 @@ pub struct ShareArgs {
     #[arg(hide = true, value_name = "VALUE", value_parser = typed_password)]
     typed_password: Option<String>,
     /// The address at which others reach the dashboard, or the URL of the port for links, as in
-    /// https://files.example.org [default: that of a host of the registry]
+    /// https://files.example.org [default: the address of a registry host]
     #[arg(long, value_name = "HOST:PORT", value_parser = address)]
     address: Option<String>,
     #[command(flatten)]

@@ -64,7 +64,7 @@ impl StatArgs {
             }
         }
         if self.json.json {
-            // A pattern gives an array, even with a single match.
+            // A glob pattern produces a JSON array, even with a single match.
             let is_one = paths.len() == 1 && paths == self.paths;
             match documents.as_slice() {
                 [one] if is_one => out.json(one)?,

@@ -161,9 +161,9 @@ impl UpArgs {
         Ok(())
     }
 
-    /// Records the listen options if other machines can reach this start, or warns if they could reach only
-    /// an earlier start. The earlier options are not reused, so that a start never opens the port without
-    /// being asked to.
+    /// Records the listen options if they make the cluster reachable from other machines, or warns if only
+    /// the options of an earlier start did. The earlier options are not reused, so that a start never opens
+    /// the port without being asked to.
     fn note_listen(&self, data: &Path) {
         if !self.listen.ip().is_loopback() {
             let advertise = self.typed_advertise().map(|address| format!(" --advertise {address}"));
@@ -393,7 +393,7 @@ impl UpArgs {
 /// handles requests meanwhile.
 async fn await_checks(cluster: &mut Cluster) -> Outcome {
     if cluster.unchecked() > 0 {
-        // The checks may take longer than systemd waits for a start.
+        // Report readiness now, because checking the shards may take longer than systemd waits for a start.
         eggs_daemon::systemd::ready();
     }
     let all = u32::from(eggs_proto::limits::SHARDS) * cluster.replicas();
@@ -401,7 +401,8 @@ async fn await_checks(cluster: &mut Cluster) -> Outcome {
         if let Ok(ready) = tokio::time::timeout(PROGRESS_INTERVAL, cluster.ready()).await {
             return ready.map_err(|error| CommandFailure::refused("", error));
         }
-        // The terminal may be closed during a long check, which must not end the cluster.
+        // Ignore write errors: the terminal may be closed during a long check, which must not stop the
+        // cluster.
         let left = cluster.unchecked();
         let mut stderr = std::io::stderr();
         let _ = writeln!(stderr, "eggsctl: up: serving, and checking the shards: {left} of {all} left");
@@ -428,8 +429,8 @@ fn warn_of_disks(cluster: &Cluster) {
     }
 }
 
-/// Records that this start serves S3, or warns if only an earlier start did. The recorded address alone must
-/// not start a gateway, which would lack its certificate and its other settings.
+/// Records that the cluster was started with S3, or warns if only an earlier start had it. The recorded
+/// address alone must not start a gateway, which would lack its certificate and its other settings.
 fn note_s3(data: &Path, s3: Option<(SocketAddr, String)>) {
     if let Some((typed, endpoint)) = s3 {
         StartNote::S3.write(data, &[&typed.to_string(), &endpoint]);

@@ -95,8 +95,8 @@ impl WatchArgs {
         spool: Arc<Mutex<BatchSpool>>,
     ) -> Outcome<eggs_trees::Watch> {
         let client = context.client().await?;
-        // Ignore `--from` when resuming from the cursor, because the snapshot that it names may have been
-        // removed.
+        // Ignore `--from` when resuming from the cursor file, because the snapshot that `--from` names may
+        // have been removed.
         let continues =
             self.cursor.as_ref().is_some_and(|file| file.metadata().is_ok_and(|file| file.len() > 0));
         let from = match self.from.as_ref().filter(|_| !continues) {
@@ -123,7 +123,8 @@ impl WatchArgs {
         command.args(&self.command[1..]).stdin(lines);
         command.env("EGGS_AT", batch.to.0.to_string()).env("EGGS_SINCE", batch.from.0.to_string());
         command.envs(context.global.named().map(|addresses| ("EGGS_SHUCKLE", addresses.join(","))));
-        // The next watch repeats the batch, and must not run concurrently with this command.
+        // Kill the command if this process dies, because the next watch repeats the batch and must not run
+        // concurrently with this command.
         locked_command::die_with_parent(&mut command);
         let started = tokio::process::Command::from(command).kill_on_drop(true).spawn();
         let mut child = started.map_err(|error| locked_command::not_started(context, program, &error))?;

@@ -48,7 +48,7 @@ impl WhyArgs {
         let client = context.client().await?;
         let typed = self.in_cluster(client).await;
         let paths = glob::expand(&client.at(Time::ZERO), std::slice::from_ref(&typed)).await?;
-        // A pattern counts as a pattern even if it has only one match.
+        // Treat the argument as a glob pattern even if it matched only one file.
         let is_pattern = paths != [typed];
         let out = &context.out;
         for path in &paths {
@@ -87,7 +87,7 @@ impl WhyArgs {
         }
         let range = self.offset..self.offset.saturating_add(length);
         let cached = async { client.open_inode(told.metadata.inode).await?.cached(range).await };
-        // Report zero cached bytes if the cache is missing, or much slower than the cluster.
+        // Report zero cached bytes if the cache is missing, or answers much more slowly than the cluster did.
         let cached = tokio::time::timeout(Duration::from_secs(2) + 2 * told.read_took, cached);
         let cached = if failed.is_some() {
             0
@@ -181,8 +181,9 @@ impl WhyArgs {
         lines
     }
 
-    /// Returns the indexes of the data blocks of `span` that were rebuilt. For a file with pieces, the cells
-    /// that were needed are unknown, so only blocks whose fetch did not succeed are counted.
+    /// Returns the indexes of the data blocks of `span` that were rebuilt. For a file with shared ranges
+    /// (pieces), the cells that were needed are unknown, so only blocks whose fetch did not succeed are
+    /// counted.
     fn rebuilt(&self, told: &Explanation, pieces: &[Piece], span: &Span) -> Vec<usize> {
         if pieces.is_empty() {
             return rebuilt_blocks(told, self.offset, span);
@@ -235,8 +236,8 @@ impl WhyArgs {
 }
 
 fn fetches_of_span<'a>(told: &'a Explanation, span: &Span) -> impl Iterator<Item = &'a FetchTold> {
-    // Match fetches by block id, because spans of different lenders (files whose contents are shared) can
-    // have the same offset.
+    // Match fetches by block id, because a file can share data of several source files (lenders), whose spans
+    // can have the same offset.
     let blocks = span.blocks.iter().flat_map(|all| &all.blocks).map(|block| block.block).collect::<Vec<_>>();
     told.fetches.iter().filter(move |fetch| blocks.contains(&fetch.block.0))
 }

@@ -14,11 +14,11 @@ use crate::time_text;
 pub struct Backups {
     /// A human-readable summary in one line.
     pub text: String,
-    /// Age of the newest backup in any place, or `None` if no backup is known.
+    /// Age of the newest backup on any disk or bucket, or `None` if no backup is known.
     pub age_seconds: Option<u64>,
     /// Whether no disk has received a backup for an hour.
     pub overdue: bool,
-    /// The places that store backups: first the disks, then the bucket.
+    /// The locations that store backups: first the disks, then the bucket.
     pub places: Vec<BackupPlace>,
     /// The result of the last `eggsctl backup verify`.
     pub drill: Option<BackupDrill>,
@@ -35,13 +35,13 @@ pub struct BackupPlace {
     pub host: Option<String>,
     pub path: String,
     pub encrypted: bool,
-    /// Age of the newest backup in this place. Changes made within this time may be missing from it. `None`
-    /// if the place has no backup yet.
+    /// Age of the newest backup on this disk or bucket. Changes made within this time may be missing from
+    /// that backup. `None` if there is no backup here yet.
     pub age_seconds: Option<u64>,
-    /// Whether this place should have a newer backup by now.
+    /// Whether this disk or bucket should have a newer backup by now.
     pub late: bool,
-    /// The instant that the newest backup in this place captures. In an idle cluster that backup stays
-    /// current.
+    /// The instant that the newest backup on this disk or bucket captures. In an idle cluster that backup
+    /// stays current.
     pub cut_ns: Option<u64>,
     pub cut: Option<String>,
     /// The instant of the oldest backup that can be restored.
@@ -54,7 +54,7 @@ pub struct BackupPlace {
     pub keep_seconds: Option<u64>,
     /// Size of the newest backup, excluding the contents of files.
     pub bytes: u64,
-    /// The error of the janitor's last attempt, if it failed.
+    /// The error of the janitor's last attempt to write a backup here, if it failed.
     pub problem: Option<String>,
 }
 
@@ -62,7 +62,7 @@ pub struct BackupPlace {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct BackupDrill {
-    /// The place that was tested, in the format of [`BackupPlace::name`].
+    /// The disk or bucket whose backup was tested, in the format of [`BackupPlace::name`].
     pub place: String,
     pub age_seconds: u64,
     pub ended_at: Option<String>,
@@ -71,8 +71,8 @@ pub struct BackupDrill {
 }
 
 impl Backups {
-    /// Computes the state of backups from the map. Returns `None` until all hosts are upgraded, since there
-    /// are no backups before that.
+    /// Computes the state of backups from the cluster map. Returns `None` until all hosts are upgraded, since
+    /// there are no backups before that.
     pub fn of(map: &pb::ClusterMapReply) -> Option<Backups> {
         let backups = backups::BackupSummary::of(map)?;
         Some(Backups {

@@ -88,7 +88,7 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// Returns all disks, in the order of the map.
+    /// Returns all disks, in the order of the cluster map.
     pub fn all(map: &pb::ClusterMapReply) -> Vec<Disk> {
         let states: BTreeMap<u64, Emptying<'_>> =
             emptying(map).into_iter().map(|(disk, state)| (disk.id, state)).collect();

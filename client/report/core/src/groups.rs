@@ -10,7 +10,7 @@ use crate::view::View;
 
 #[derive(Debug, Default, Serialize)]
 pub struct ShardCounts {
-    /// Number of groups with a live leader.
+    /// Number of replication groups with a live leader.
     pub alive: usize,
     /// Number of live groups that have fewer live replicas than they should, or whose replicas are moving.
     pub degraded: usize,
@@ -39,10 +39,10 @@ pub struct Group {
     /// The address of the group's leader, or empty if there is none.
     pub address: String,
     pub leader: Option<String>,
-    /// The preferred leader: the store that should lead whenever it can.
+    /// The preferred leader: the metadata store that should lead the replication group whenever it can.
     pub preferred: Option<String>,
     pub replicas: Vec<Member>,
-    /// Stores that will become voters.
+    /// Metadata stores that will become voters of the replication group.
     pub coming: Vec<String>,
     pub last_seen_ms_ago: Option<u64>,
     pub term: u64,
@@ -53,7 +53,7 @@ pub struct Group {
     pub weight: u64,
 }
 
-/// The role of a store in a group.
+/// The role of a metadata store in a replication group.
 #[derive(Debug, Serialize)]
 pub struct Member {
     pub store: String,
@@ -76,7 +76,7 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 impl Group {
-    /// Returns the groups of all 256 shards, in order.
+    /// Returns the replication groups of all 256 shards, in order.
     pub fn shards(map: &pb::ClusterMapReply) -> Vec<Group> {
         let view = View::new(map);
         groups_of(StoreKind::StoreShard).map(|shard| Group::of(&view, shard)).collect()
@@ -88,7 +88,7 @@ impl Group {
         };
         let replica = |id: u64, learner: bool| {
             let progress = place.progress.iter().find(|progress| progress.store == id);
-            // A leader that has had no reply from the store yet does not know its progress.
+            // A leader that has had no reply from a replica yet does not know that replica's progress.
             let matched = progress.map(|progress| progress.matched_index).filter(|&matched| matched != 0);
             let snapshot = progress.filter(|progress| progress.snapshot_total > 0);
             Member {

@@ -1,4 +1,4 @@
-//! Hosts, and the stores on them.
+//! Hosts, and the data directories of the metadata daemons (stores) on them.
 
 use eggs_proto::{StoreId, pb};
 use eggs_shuckle_core::{HostSummary, hosts, kind_name};
@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use crate::{MILLISECOND, age, time_text};
 
-/// A machine. In the HTTP API, `stores` is the number of its stores instead of their list.
+/// A machine. In the HTTP API, `stores` is the number of its metadata stores instead of their list.
 #[derive(Debug, Serialize)]
 #[non_exhaustive]
 pub struct Host<Stores = Vec<Store>> {
@@ -21,8 +21,8 @@ pub struct Host<Stores = Vec<Store>> {
     pub draining: bool,
     /// Human-readable progress of the drain. Empty if the host is not being drained, or has nothing left.
     pub drain: String,
-    /// Number of groups that a drain must still move. `stuck` counts the groups among them that no other host
-    /// can take.
+    /// Number of replication groups that a drain must still move off this host. `stuck` counts the groups
+    /// among them that no other host can accept.
     pub to_move: u32,
     pub stuck: u32,
     pub clock_offset_ns: i64,
@@ -57,7 +57,7 @@ pub struct Store {
 }
 
 impl Store {
-    /// Returns all stores, sorted by host and kind.
+    /// Returns all metadata stores, sorted by host and kind.
     pub fn all(map: &pb::ClusterMapReply) -> Vec<Store> {
         let mut stores: Vec<&pb::StoreInfo> = map.stores.iter().collect();
         stores.sort_by_key(|info| (&info.host, info.kind, info.id));

@@ -37,7 +37,7 @@ pub use self::{
 /// One millisecond in nanoseconds.
 const MILLISECOND: u64 = 1_000_000;
 
-/// Returns the milliseconds from `time` to the time of the map, or `None` if `time` is unset.
+/// Returns the milliseconds from `time` to the timestamp of the cluster map, or `None` if `time` is unset.
 fn age(map: &pb::ClusterMapReply, time: u64) -> Option<u64> {
     (time != 0).then(|| map.now.saturating_sub(time) / MILLISECOND)
 }

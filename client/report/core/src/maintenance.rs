@@ -13,7 +13,8 @@ use crate::{MILLISECOND, age, time_text};
 #[derive(Debug, Serialize)]
 #[non_exhaustive]
 pub struct Maintenance {
-    /// The janitor that does the unshared work. Its `host` is empty if no janitor has registered.
+    /// The janitor that does the tasks which are not divided among all janitors. Its `host` is empty if no
+    /// janitor has registered.
     #[serde(flatten)]
     pub janitor: ChosenJanitor,
     pub janitors: Vec<Janitor>,
@@ -53,7 +54,8 @@ pub struct Repairs {
     pub janitors: Vec<Janitor>,
     pub tasks: Vec<Task>,
     pub jobs: Vec<Job>,
-    /// Counts of under-spread spans. Null until they have been counted for the first time.
+    /// Counts of the spans that have two blocks on one disk or in one failure domain. Null until they have
+    /// been counted for the first time.
     pub under_spread: Option<UnderSpread>,
 }
 
@@ -70,7 +72,7 @@ pub struct UnderSpread {
     pub exposed: Option<u64>,
 }
 
-/// The janitor that does the work which is not shared.
+/// The janitor that does the tasks which are not divided among all janitors.
 #[derive(Debug, Default, Serialize)]
 #[non_exhaustive]
 pub struct ChosenJanitor {
@@ -145,8 +147,8 @@ pub struct Job {
     pub asked_at: Option<String>,
     pub files_done: u64,
     pub files_failed: u64,
-    /// Number of files that kept their redundancy, by the reason why it is needed: `hard_link`, `borrower`,
-    /// `snapshot`, `locked_snapshot`, `object_lock` or `old_name`.
+    /// Number of files whose redundancy the job did not reduce, by the reason why it is needed: `hard_link`,
+    /// `borrower` (another file shares the data), `snapshot`, `locked_snapshot`, `object_lock` or `old_name`.
     pub files_spared: std::collections::BTreeMap<&'static str, u64>,
     pub bytes_done: u64,
     pub done: bool,
@@ -250,7 +252,7 @@ pub struct Collection {
     /// Number of names removed since the janitor started.
     pub freed_names: u64,
     pub freed_bytes: u64,
-    /// Number of names that were found to be due and are not removed yet.
+    /// Number of deleted names that were found to be due for removal and are not removed yet.
     pub due_names: u64,
     pub due_bytes: u64,
     /// Number of names that only snapshots keep, in the directories that were scanned since the janitor
@@ -258,14 +260,14 @@ pub struct Collection {
     pub pinned_names: u64,
     pub pinned_bytes: u64,
     pub seconds_left: Option<u64>,
-    /// Number of seconds for which the longest-waiting directory has been due.
+    /// Number of seconds for which the longest-waiting directory has been due for garbage collection.
     pub seconds_late: u64,
     /// Whether `seconds_late` is so large that the health check warns about it.
     pub falls_behind: bool,
-    /// A few of the directories whose policy was stored by an earlier version. Such directories keep
-    /// everything until the policy is set again.
+    /// A few of the directories whose retention policy was stored by an earlier release. Such directories
+    /// keep all their history until the policy is set again.
     pub old_policies: Vec<String>,
-    /// Total number of directories whose policy was stored by an earlier version.
+    /// Total number of directories whose retention policy was stored by an earlier release.
     pub old_policies_total: u64,
 }
 

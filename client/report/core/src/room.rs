@@ -23,7 +23,7 @@ pub struct CanStore {
 }
 
 impl CanStore {
-    /// Computes the free space from the map. Returns `None` if large files go to a bucket.
+    /// Computes the free space from the cluster map. Returns `None` if large files go to a bucket.
     pub fn of(map: &pb::ClusterMapReply) -> Option<CanStore> {
         let storable =
             Storable::of_root(map).filter(|storable| storable.layout.is_ok() || !policy::root_spills(map))?;
@@ -47,8 +47,8 @@ impl CanStore {
 /// if there are no disks, and until all hosts are upgraded.
 pub fn redundancy(map: &pb::ClusterMapReply) -> Option<String> {
     let layouts = map.layouts.as_ref()?;
-    // The map's layouts are for the drives that are left after a write-off. This text describes the target,
-    // so count written-off drives too.
+    // The layouts in the cluster map are for the drives that remain after lost ones were written off. This
+    // text describes the intended redundancy, so count written-off drives too.
     let mut intended = pb::ClusterMapReply { layouts: map.layouts.clone(), ..Default::default() };
     intended.block_services.clone_from(&map.block_services);
     for disk in intended.block_services.iter_mut().filter(|disk| flags::is_written_off(disk.flags)) {
@@ -79,9 +79,9 @@ pub fn offered_redundancy(map: &pb::ClusterMapReply) -> Option<String> {
     Some(format!("`{ACCEPT_OFFER}` lets files survive the loss of {}; {}", effect.survived(), effect.cost()))
 }
 
-/// Returns a warning if `disk` is being emptied and too few disks remain for its spans that have an exact
-/// (not fitted) layout. The span counts are used because the policies of `/` do not name the layouts of
-/// earlier releases.
+/// Returns a warning if `disk` is being emptied and too few disks remain for its spans that have a fixed
+/// layout rather than an automatically chosen one. The span counts are used because the policies of `/` do
+/// not name the layouts of earlier releases.
 pub fn stranded_files(after: &pb::ClusterMapReply, disk: &pb::BlockServiceInfo) -> Option<String> {
     if after.layouts.is_none() || disk.blocks == 0 || flags::is_bucket(disk.flags) {
         return None;

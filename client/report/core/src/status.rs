@@ -11,8 +11,8 @@ use crate::summary::health;
 use crate::view::{View, all_groups, is_closed, is_settled, lag, wanted};
 use crate::{Access, Backups, CanLose, Collection, Disk, Host, Reason};
 
-/// Maximum number of entries that a replica may be behind and still count as caught up. A busy group applies
-/// this many entries while heartbeats are in transit.
+/// Maximum number of log entries that a replica may be behind and still count as caught up. A busy group
+/// applies this many entries while heartbeats are in transit.
 const BEHIND_MAX: u64 = 1000;
 
 /// The health of a cluster: what it can lose, its replicas, leaders, hosts and disks.
@@ -32,7 +32,7 @@ pub struct Status {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
     pub can_lose: CanLose,
-    /// The number of replicas that every group should have.
+    /// The number of replicas that every replication group should have.
     pub replicas: u32,
     pub groups: GroupCounts,
     pub shards: Shards,
@@ -52,11 +52,12 @@ pub struct Status {
 #[non_exhaustive]
 pub struct GroupCounts {
     pub total: usize,
-    /// Number of groups with a leader.
+    /// Number of replication groups with a leader.
     pub alive: usize,
     /// Number of groups with a leader and exactly the voters that they should have.
     pub settled: usize,
-    /// Number of settled groups in which every voter has all log entries, apart from entries in transit.
+    /// Number of replication groups that have a leader and the intended voters, and in which every voter has
+    /// all log entries apart from entries in transit.
     pub caught_up: usize,
     /// Groups that cannot change anything, because too many of their voters are down.
     pub quorum_lost: Vec<u16>,
@@ -72,7 +73,7 @@ pub struct Shards {
     pub hosts: Vec<Leads>,
 }
 
-/// The groups that a host leads.
+/// The replication groups that a host leads.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Leads {

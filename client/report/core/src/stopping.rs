@@ -31,8 +31,8 @@ pub enum Obstacle {
     /// The registry has a new leader, which does not know yet which hosts are up.
     Listening,
     NotCreated,
-    /// `groups` groups are waiting for replicas on `hosts`. The replicas are down, behind, or still being
-    /// created.
+    /// `groups` replication groups are waiting for replicas on `hosts`. The replicas are down, behind, or
+    /// still being created.
     Replicas {
         groups: u64,
         hosts: BTreeSet<String>,
@@ -48,9 +48,9 @@ pub enum Obstacle {
         count: u64,
         spans_left: Option<u64>,
     },
-    /// The shards have not reported how the latest files are spread.
+    /// The shards have not yet reported how the most recently written files are spread over failure domains.
     Counting,
-    /// Files depend on one host, although the disks allow better.
+    /// Some files would be lost with a single host, although the disks would allow a safer placement.
     Exposed {
         text: String,
         spans: u64,
@@ -104,7 +104,7 @@ impl fmt::Display for Obstacle {
     }
 }
 
-/// Decides from successive maps whether one host may stop.
+/// Decides from successive cluster maps whether one host may stop.
 #[derive(Debug)]
 pub struct StopCheck {
     host: String,
@@ -116,8 +116,8 @@ impl StopCheck {
         StopCheck { host: host.to_owned(), counts: FreshCounts::default() }
     }
 
-    /// Checks the next map. Returns `None` if the host may stop, which includes a host that is already down
-    /// or is not in the map.
+    /// Checks the next cluster map. Returns `None` if the host may stop, which includes a host that is
+    /// already down or is not in the map.
     pub fn step(&mut self, map: &pb::ClusterMapReply) -> Option<Obstacle> {
         let host = &self.host;
         let has_stores = map.stores.iter().any(|store| store.alive && store.host == *host);
@@ -153,14 +153,14 @@ pub fn cost_of_stopping(map: &pb::ClusterMapReply, host: &str) -> Option<String>
         .then(|| format!("files may be unreadable in the meantime: the cluster can tolerate losing {safety}"))
 }
 
-/// Whether the map has a store or a disk of this host.
+/// Whether the cluster map lists a metadata store or a disk on this host.
 pub fn is_known(map: &pb::ClusterMapReply, host: &str) -> bool {
     map.stores.iter().any(|store| store.host == host)
         || map.block_services.iter().any(|disk| is_on(disk, host))
 }
 
-/// Waits for fresh span counts. The shards' counts are a few seconds old, so a map without an obstacle is
-/// trusted only once a later map confirms it.
+/// Waits for fresh span counts. The counts that the shards report are a few seconds old, so a cluster map
+/// that shows no obstacle to stopping a host is trusted only once a later map confirms it.
 #[derive(Debug, Default)]
 struct FreshCounts {
     clear_since: Option<Time>,
@@ -191,8 +191,8 @@ fn is_store_on(view: &View<'_>, store: u64, host: &str) -> bool {
     view.store(store).is_some_and(|store| store.host == host)
 }
 
-/// Returns an obstacle if groups would lose their majority without `host`, although they are meant to survive
-/// that.
+/// Returns an obstacle to stopping `host` if replication groups would lose their majority without it,
+/// although they are meant to survive that.
 fn without_quorum(map: &pb::ClusterMapReply, host: &str) -> Option<Obstacle> {
     let view = View::new(map);
     let elsewhere = |stores: &[u64]| -> Vec<u64> {
@@ -222,7 +222,7 @@ fn without_quorum(map: &pb::ClusterMapReply, host: &str) -> Option<Obstacle> {
     Some(Obstacle::Cut { from: cut.from.clone(), to: cut.to.clone() })
 }
 
-/// Returns an obstacle if files might be unreadable without the disks of `host`.
+/// Returns an obstacle to stopping `host` if files might be unreadable without its disks.
 fn without_blocks(
     map: &pb::ClusterMapReply,
     host: &str,
@@ -240,7 +240,8 @@ fn without_blocks(
     missing(map, &disks).or(exposure)
 }
 
-/// Returns an obstacle if files are exposed (depend on one failure domain) although the disks allow better.
+/// Returns an obstacle to stopping a host if files depend on one failure domain although the disks would
+/// allow a safer placement.
 fn exposure(map: &pb::ClusterMapReply, safety: &Safety) -> Option<Obstacle> {
     if let Err(Unknown::Shards(_)) = safety.spare {
         return Some(Obstacle::Counting);

@@ -20,7 +20,7 @@ pub struct Summary {
     /// The creation time in milliseconds, because nanoseconds do not fit into JavaScript's numbers.
     pub created_at_ms: u64,
     pub uptime_ms: u64,
-    /// The number of replicas that every group should have.
+    /// The number of replicas that every replication group should have.
     pub replicas: u32,
     pub health: Health,
     /// The failures that the cluster can survive. Null while the registry has no leader.
@@ -42,8 +42,8 @@ pub struct Summary {
 /// null if the registry runs an earlier version.
 #[derive(Debug, Serialize)]
 pub struct Access<Closed = Option<bool>, Count = u32> {
-    /// Whether the cluster requires a login. Null if this shuckle does not know, and there is no leader to
-    /// query.
+    /// Whether the cluster requires a login. Null if this registry replica does not know, and there is no
+    /// leader to query.
     pub closed: Closed,
     pub users: Count,
     /// Number of invitations for new hosts that can still be used.
@@ -55,9 +55,10 @@ pub struct Access<Closed = Option<bool>, Count = u32> {
 /// The leader of the registry.
 #[derive(Debug, Serialize)]
 pub struct Leader {
-    /// True if this shuckle leads.
+    /// True if this registry replica is the leader.
     pub here: bool,
-    /// HOST:PORT of the leader if it is another shuckle. Empty if this shuckle leads, or there is no leader.
+    /// HOST:PORT of the leader if it is another registry replica. Empty if this replica leads, or there is no
+    /// leader.
     pub leader: String,
     /// The reason why no leader can be queried, or empty. If it is not empty, the rest of the summary is the
     /// last known state.
@@ -151,7 +152,7 @@ pub struct Transaction {
 }
 
 impl Summary {
-    /// Builds the summary as reported by a shuckle that has been running for `uptime`.
+    /// Builds the summary as reported by a registry daemon that has been running for `uptime`.
     pub fn of(
         map: &pb::ClusterMapReply,
         cluster: ClusterId,
@@ -177,7 +178,8 @@ impl Summary {
             health: if is_current {
                 health(summary.state, summary.reasons)
             } else {
-                // The map is stale, so report only the missing leader instead of its old problems.
+                // The cluster map is stale, so report only that the registry has no leader, instead of the
+                // map's outdated problems.
                 let state = State::Unavailable;
                 let text = registry.trouble.clone();
                 health(state, vec![eggs_shuckle_core::Reason::of(Kind::NoLeader, state, text)])

@@ -1,4 +1,4 @@
-//! Queries about groups and access control on the cluster map.
+//! Queries about replication groups and access control on the cluster map.
 
 use eggs_proto::{GroupId, pb};
 use eggs_shuckle_core::groups_of;

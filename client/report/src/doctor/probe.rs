@@ -11,8 +11,8 @@ use tokio::net::TcpStream;
 /// Timeout of one probe. Services on the same network reply quickly.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 const PROBE_CONCURRENCY: usize = 32;
-/// Maximum number of bytes of the metrics that are read. The version is among the first metrics, and services
-/// with many disks have many metrics.
+/// Maximum number of bytes that are read from a service's metrics page. The version is among the first
+/// metrics, and services with many disks have many metrics.
 const BYTES_MAX: u64 = 4 << 20;
 const VERSION: &str = "eggs_build_info{version=\"";
 const LEADS: &str = "eggs_shuckle_leader{";

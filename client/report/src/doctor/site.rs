@@ -30,7 +30,7 @@ impl DeploymentKind {
     fn detect(map: &pb::ClusterMapReply, is_in_container: bool) -> DeploymentKind {
         let addresses = || map.stores.iter().map(|store| store.address.as_str());
         let is_pod = |address: &str| host(address).split('.').skip(2).any(|label| label == "svc");
-        // Only `eggs-host` has two stores on one port.
+        // Only `eggs-host` serves two kinds of metadata store on one port.
         let shares_port = |store: &pb::StoreInfo| {
             map.stores.iter().any(|other| other.kind != store.kind && other.address == store.address)
         };
@@ -76,8 +76,8 @@ impl DeploymentKind {
         let rebuild = format!("  eggsctl disk remove --yes --wait {ids}\n  eggsctl disk forget {ids}");
         let are_disks_gone = !map.block_services.iter().any(|disk| flags::readable(disk.flags));
         Some(match finding.kind {
-            // A finding without a command means that the host is running again and is getting its replicas
-            // back.
+            // If a host-down finding suggests no command, the host is running again and is getting its
+            // replicas back.
             Kind::HostDown if finding.command.is_some() => format!(
                 "bring its {unit} back online: it catches up automatically. {look} show why it is not running\nif its volumes are permanently lost, start it with new ones, and run `eggsctl doctor` again ({PAGE})"
             ),

@@ -1,5 +1,5 @@
 //! Finds hosts that keep the cluster below the current feature level: hosts that run 0.1.0, and hosts with a
-//! store of a later release that is still too old.
+//! metadata daemon of a later release that is still too old.
 
 use std::collections::BTreeSet;
 
@@ -40,8 +40,8 @@ pub fn is_finished(map: &ClusterMapReply, probed: &Probed) -> bool {
     map.level >= LEVEL_PAST && earlier_hosts(map, probed, LEVEL_PAST).is_empty()
 }
 
-/// Returns whether `store` is below `level`. Stores report their level, but a 0.1.0 registry does not pass it
-/// on. In that case the probe results are used.
+/// Returns whether the metadata store `store` is below the feature level `level`. Stores report their level,
+/// but a 0.1.0 registry does not pass it on. In that case the probe results are used.
 fn is_earlier(map: &ClusterMapReply, probed: &Probed, store: &StoreInfo, level: u32) -> bool {
     let has_level = map.access.is_some() && store.last_seen != 0;
     has_level && store.level < level || probed.earlier.contains(&store.address)
@@ -50,7 +50,7 @@ fn is_earlier(map: &ClusterMapReply, probed: &Probed, store: &StoreInfo, level: 
 fn earlier_hosts(map: &ClusterMapReply, probed: &Probed, level: u32) -> BTreeSet<String> {
     let stores = map.stores.iter().filter(|store| store.alive && is_earlier(map, probed, store, level));
     let stores = stores.map(|store| store.host.clone());
-    // The map does not contain the level of block services, so use the probe results.
+    // The cluster map does not contain the feature level of block services, so use the probe results.
     let disks = map.block_services.iter().filter(|disk| probed.earlier.contains(&disk.address));
     stores.chain(disks.map(|disk| host_at(map, &disk.address))).collect()
 }

@@ -1,12 +1,14 @@
-//! Checks loans between shards: every loan that a borrower needs exists (LN-1), and no other loans remain
-//! (LN-2).
+//! Checks the references (loans) between files on different shards that share data: every reference that a
+//! sharing file (borrower) needs exists (LN-1), and no other references remain (LN-2).
 //!
-//! The survey finds the loans that are recorded on only one side. In a busy cluster, most of them were simply
-//! created or returned during the survey. No pause is needed to tell the cases apart, because a loan's state
-//! only moves from pending to needed to over. A loan that is absent between two checks that both find it
-//! needed is missing, and a loan that is over can be returned at any time.
+//! The fsck pass (survey) finds the references that are recorded on only one of the two shards. In a busy
+//! cluster, most of them were simply created or released during the pass. No pause is needed to tell the
+//! cases apart, because a reference's state only moves from pending to needed to over. A reference that is
+//! absent between two checks that both find it needed is missing, and a reference that is over can be
+//! released at any time.
 //!
-//! After `recover`, a shard may be missing loans, and purges no files until all of them have been restored.
+//! After `recover`, a shard may be missing references, and purges no files until all of them have been
+//! restored.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,39 +33,42 @@ const REQUESTS_IN_FLIGHT: usize = 16;
 pub struct FsckLoans {
     /// Number of purged files that are kept because other files use their bytes.
     pub nameless_files: u64,
-    /// Number of loans that were released because no file needed them.
+    /// Number of references to shared data (loans) that were released because no file needed them.
     pub returned: u64,
-    /// Number of missing loans that were restored.
+    /// Number of missing references to shared data (loans) that were restored.
     pub restored: u64,
 }
 
-/// The outcome of checking a loan that was recorded on only one side.
+/// The outcome of checking a reference to shared data (loan) that only one of the two files' shards has
+/// recorded.
 #[derive(Debug)]
 enum LoanOutcome {
     Right,
     Returned,
     Restored,
-    /// The loan is missing, and this user is not allowed to restore it.
+    /// The reference to shared data (loan) is missing, and this user is not allowed to restore it.
     Missing,
     LenderGone,
 }
 
-/// State of the loan check in one fsck run.
+/// State of the check of references to shared data (loans) in one fsck run.
 pub(super) struct LoanCheck<'a> {
     client: &'a Client,
     upkeep: Upkeep,
-    /// The shards that may be missing loans, each with the time since when.
+    /// The shards that may have lost references to shared data (loans), each with the time at which it was
+    /// recovered.
     unsure: BTreeMap<ShardId, u64>,
-    /// The shards that have nameless files without loans.
+    /// The shards that still store purged (nameless) files whose data no other file references.
     pub unlent: BTreeSet<ShardId>,
-    /// False if loans may still be missing.
+    /// False if references to shared data (loans) may still be missing.
     pub is_complete: bool,
     pub counts: FsckLoans,
 }
 
 impl<'a> LoanCheck<'a> {
-    /// Starts the loan check. Call this before the survey, because only borrowers that are read after a
-    /// shard's recovery reveal every loan that the shard has lost.
+    /// Starts the check of references to shared data (loans). Call this before the fsck pass over the shards,
+    /// because the sharing files only reveal every reference that a shard has lost if they are read after
+    /// that shard's recovery.
     pub async fn begin(client: &'a Client) -> Result<LoanCheck<'a>> {
         let asked = stream::iter(ShardId::all()).map(|shard| async move {
             let page =
@@ -78,7 +83,8 @@ impl<'a> LoanCheck<'a> {
         Ok(LoanCheck { client, upkeep, unsure, unlent: BTreeSet::new(), is_complete: true, counts })
     }
 
-    /// Rechecks and repairs the loans that were recorded on only one side.
+    /// Rechecks and repairs the references to shared data (loans) that only one of the two files' shards has
+    /// recorded.
     pub async fn repair(&mut self, differences: Vec<Difference>, report: &mut FsckReport) -> Result<()> {
         let this = &*self;
         let looks = stream::iter(differences.clone()).map(|loan| this.repair_one(loan.parent, loan.child));
@@ -90,7 +96,8 @@ impl<'a> LoanCheck<'a> {
             self.counts.restored += u64::from(matches!(verdict, LoanOutcome::Restored));
             self.is_complete &= !matches!(verdict, LoanOutcome::Missing);
             let wrong = match verdict {
-                // Missing loans are expected after `recover`, and are only reported otherwise.
+                // Missing references to shared data (loans) are expected after `recover`, so report them only
+                // if no shard was recovered.
                 LoanOutcome::Restored if self.unsure.is_empty() => {
                     "which had no shared reference for it; the reference was restored"
                 }
@@ -118,7 +125,8 @@ impl<'a> LoanCheck<'a> {
                 Ok(returned.map_or(LoanOutcome::Right, |_| LoanOutcome::Returned))
             }
             (LoanState::Needed, false) => self.restore(loan).await,
-            // The writer may have a receipt for a loan that was lost.
+            // The writer may already have a confirmation (receipt) of a reference to shared data that the
+            // recovered shard has lost, so restore the reference.
             (LoanState::Pending, false) if self.unsure.contains_key(&lender.shard()) => {
                 self.restore(loan).await
             }
@@ -136,7 +144,7 @@ impl<'a> LoanCheck<'a> {
             Some(_) => return Err(ClientError::other_reply("lend")),
         };
         match (self.state(loan).await?, verdict) {
-            // The janitor had already returned the loan.
+            // The janitor had already released this reference to shared data (loan).
             (LoanState::Over, _) => self.give_back(shard, vec![loan]).await.map(|_| LoanOutcome::Right),
             (LoanState::Pending, LoanOutcome::LenderGone) => Ok(LoanOutcome::Right),
             (_, verdict) => Ok(verdict),
@@ -162,7 +170,8 @@ impl<'a> LoanCheck<'a> {
                 report.add("recovered".to_owned(), "/".to_owned(), message.to_owned());
                 return Ok(self.counts);
             }
-            // Files may have been purged since the survey.
+            // Files may have been purged since the fsck pass, so search this shard again for purged files
+            // that nothing references.
             self.unlent.insert(shard);
         }
         for &shard in &self.unlent {
@@ -172,7 +181,8 @@ impl<'a> LoanCheck<'a> {
         Ok(self.counts)
     }
 
-    /// Purges the nameless files that have no loans. Returns their number.
+    /// Finally removes the purged (nameless) files whose data no other file references any more. Returns
+    /// their number.
     async fn purge_unlent(&self, shard: ShardId) -> Result<u64> {
         let mut cursor = Bytes::new();
         let mut purged = 0;

@@ -17,7 +17,8 @@ use crate::types::Entry;
 type ChildrenByParent = BTreeMap<InodeId, BTreeSet<InodeId>>;
 
 impl Client {
-    /// Turns mismatches between directory owners and directory entries into suspicions.
+    /// Turns mismatches between the recorded parents (owners) of directories and the directory entries into
+    /// suspected inconsistencies.
     pub(super) async fn suspect(&self, differences: Vec<Difference>) -> Result<Vec<Suspicion>> {
         let mut unnamed = Vec::new();
         let mut places = ChildrenByParent::new();
@@ -33,7 +34,8 @@ impl Client {
         let orphans = unnamed.into_iter().filter(|child| !names.contains_key(child));
         let mut suspicions: Vec<Suspicion> = orphans.map(Suspicion::Orphan).collect();
         let owners = self.owners(names.keys().copied().collect()).await?;
-        // A directory that was found elsewhere may have a name in its owner, too.
+        // A directory whose entry was found in another directory may have an entry in its recorded parent
+        // (owner), too.
         let mut owned = ChildrenByParent::new();
         for &(child, owner) in &owners {
             if let Some(owner) = owner
@@ -89,9 +91,9 @@ impl Client {
         }
     }
 
-    /// Returns the path of a directory, built from the names in its chain of owners. The root's path is
-    /// empty. The path begins with an inode id if the names do not lead up to the root, or are too long for a
-    /// path.
+    /// Returns the path of a directory, built from the names in its chain of parents (owners). The root's
+    /// path is empty. The path begins with an inode id if the names do not lead up to the root, or are too
+    /// long for a path.
     pub(super) async fn path_of(&self, directory: InodeId) -> String {
         let mut at = directory;
         let mut names = Vec::new();
@@ -128,7 +130,8 @@ impl Client {
     }
 }
 
-/// Returns the suspicions about a directory that has the given owner and names.
+/// Returns the suspected inconsistencies of a directory that has the given recorded parent (owner) and
+/// directory entries.
 fn wrong_names(child: InodeId, owner: Option<InodeId>, names: &[DirectoryEdge]) -> Vec<Suspicion> {
     let elsewhere = names.iter().filter(|name| Some(name.directory) != owner);
     let mut suspicions: Vec<_> = elsewhere.map(|name| Suspicion::WrongOwner(child, name.clone())).collect();

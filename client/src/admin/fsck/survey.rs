@@ -1,9 +1,10 @@
-//! One fsck pass over all shards. It runs each shard's check of its own rows, and visits every directory.
+//! One fsck pass over all shards. The pass runs each shard's check of its own rows, and visits every
+//! directory.
 //!
 //! Directories are visited in the order in which the shards' checks return them, not from the root down. For
-//! each directory, the pass finds its owner, whether its chain of owners leads to the root, and its
-//! subdirectories. The pass keeps only counts, the sums in [`Edges`], and suspicions, so memory use does not
-//! depend on the number of directories or on the shape of the tree.
+//! each directory, the pass finds its parent (owner), whether its chain of parents leads to the root, and its
+//! subdirectories. The pass keeps only counts, the sums in [`Edges`], and suspected inconsistencies, so
+//! memory use does not depend on the number of directories or on the shape of the tree.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,33 +23,34 @@ use crate::types::{Entry, FsckProgress, FsckReport, ListOptions};
 
 const SHARDS_IN_FLIGHT: usize = 8;
 const CHECK_ROWS: u32 = 10_000;
-/// Maximum number of directories whose owners are fetched in one request. The lookup blocks the shard and all
-/// other shards on its host.
+/// Maximum number of directories whose parents (owners) are fetched in one request. The lookup blocks the
+/// shard and all other shards on its host.
 const OWNERS_AT_ONCE: usize = 1000;
 /// Number of entries per listing page. Pages for [`DIRECTORIES_IN_FLIGHT`] directories on each of
 /// [`SHARDS_IN_FLIGHT`] shards can be in memory together.
 const PAGE_ENTRIES: u32 = 1000;
-/// Maximum number of owners that stay cached between two pages of a shard's check. Most directories are near
-/// their owners.
+/// Maximum number of directory parents (owners) that stay cached between two pages of a shard's check. Most
+/// directories are near their parents.
 const CACHED_OWNERS_MAX: usize = 1 << 16;
-/// Maximum number of suspicions that a pass keeps, not counting the differences in [`Edges`].
+/// Maximum number of suspected inconsistencies that an fsck pass keeps, not counting the differences in
+/// [`Edges`].
 const SUSPICIONS_MAX: usize = 1 << 17;
 
-/// A directory and its owner. The owner is `None` if the directory was deleted or its shard cannot read its
-/// row.
+/// A directory and its parent (owner). The parent is `None` if the directory was deleted or its shard cannot
+/// read its row.
 pub(super) type Owned = (InodeId, Option<InodeId>);
 
 /// Results of one fsck pass so far.
 pub(super) struct FsckSurvey<'a> {
     pub report: FsckReport,
-    /// Compares the owners that directories record with the names that point to them, and the two sides of
-    /// each loan.
+    /// Compares the parents that directories record with the entries that point to them, and the two shards'
+    /// records of each reference to shared data (loan).
     pub edges: Edges,
     pub suspicions: Vec<Suspicion>,
     /// Number of suspicions that were dropped for exceeding `SUSPICIONS_MAX`.
     pub left_out: usize,
     pub nameless_files: u64,
-    /// The shards that have nameless files without loans.
+    /// The shards that still store purged (nameless) files whose data no other file references.
     pub unlent: BTreeSet<ShardId>,
     progress: &'a mut (dyn FnMut(FsckProgress) + Send),
 }
@@ -113,8 +115,8 @@ impl FsckSurvey<'_> {
 }
 
 impl Client {
-    /// Runs one pass over all shards. Only the edges in `share` are compared. Directories below a `lost`
-    /// directory do not count as reachable.
+    /// Runs one fsck pass over all shards. Only the directory entries in the subset `share` are compared.
+    /// Directories below a `lost` directory do not count as reachable.
     pub(super) async fn survey<'a>(
         &self,
         share: Share,
@@ -191,8 +193,8 @@ impl Client {
         lists.buffer_unordered(DIRECTORIES_IN_FLIGHT).try_collect().await
     }
 
-    /// Follows the owners of all the directories in parallel, until the end of every chain of owners is
-    /// known.
+    /// Follows the parents (owners) of all the directories in parallel, until it is known where each chain of
+    /// parents ends.
     async fn resolve_ancestry(&self, directories: &[Owned], ways: &mut Ancestry) -> Result<()> {
         for &(directory, owner) in directories {
             ways.learn(directory, owner);
@@ -248,7 +250,7 @@ impl Client {
         Ok(())
     }
 
-    /// Returns the owners of directories on any shards, in no particular order.
+    /// Returns the parents (owners) of directories on any shards, in no particular order.
     pub(super) async fn owners(&self, directories: Vec<InodeId>) -> Result<Vec<Owned>> {
         let mut shards = BTreeMap::<ShardId, Vec<u64>>::new();
         for directory in &directories {

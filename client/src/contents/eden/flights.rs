@@ -1,7 +1,8 @@
 //! Tracks the spans of a file whose blocks are in flight (ADR 0087).
 //!
-//! An eden file has one span in progress. On a wide cluster, further spans are staged (placed *aside*), each
-//! in an eden file of its own. They are written in any order, and *join* the file in order (SH-34).
+//! An unfinished (eden) file has one span in progress. On a cluster with many hosts, further spans are staged
+//! (placed *aside*), each in an unfinished file of its own. Staged spans are written in any order, and are
+//! appended to (*join*) the file in order (SH-34).
 
 use std::future::poll_fn;
 use std::task::Poll;
@@ -20,8 +21,8 @@ use crate::error::{ClientError, Result};
 
 /// Maximum number of failed block services that later spans avoid.
 const AVOID_MAX: usize = 16;
-/// Maximum number of spans that have not yet joined the file because an earlier span is slow. Spans that are
-/// already written use no memory.
+/// Maximum number of spans that are waiting to be appended to the file because an earlier span is slow. Spans
+/// that are already written use no memory.
 const FLIGHTS_MAX: usize = 32;
 
 /// Whether a writer sends several spans at a time.
@@ -35,7 +36,8 @@ pub(crate) enum Overlap {
 /// A span that has been placed but not yet certified by its writer.
 #[derive(Debug)]
 pub(super) struct SpanInFlight {
-    /// Declared before `aside`, so that on drop the block writes stop before their eden file is abandoned.
+    /// Declared before `aside`, so that on drop the block writes stop before the span's staging file is
+    /// abandoned.
     state: SpanFlightState,
     offset: u64,
     aside: Option<StagedSpan>,
@@ -57,7 +59,7 @@ enum SpanFlightState {
 #[derive(Debug)]
 struct Proven {
     certify: pb::CertifySpan,
-    /// Certifies the span if its writer pauses.
+    /// A background task that certifies the span if its writer pauses.
     _later: AbortOnDropHandle<()>,
 }
 
@@ -124,8 +126,8 @@ impl EdenFile {
         self.write(span, machine.transpose().map_err(ClientError::protocol)?, Some(aside))
     }
 
-    /// Returns whether another span may be sent now, reserving memory for it if needed. A writer keeps the
-    /// memory that it has reserved, because it keeps the buffers.
+    /// Returns whether another span may be sent now, reserving memory for it if needed. A writer does not
+    /// release the memory that it has reserved, because it reuses the buffers.
     fn reserve_capacity(&mut self, span: &PreparedSpan, most: usize) -> bool {
         let writing =
             self.flights.iter().filter(|flight| matches!(flight.state, SpanFlightState::Writing(_))).count();
@@ -176,8 +178,8 @@ impl EdenFile {
         Ok(())
     }
 
-    /// Waits for all spans. If no span was staged, returns the certification of the span in progress, which
-    /// the caller must still send.
+    /// Waits until all spans in flight are written. If no span was staged in a separate file, returns the
+    /// certification of the span in progress, which the caller must still send.
     pub(super) async fn settle(&mut self, spare: &mut SpareBuffers) -> Result<Option<pb::CertifySpan>> {
         let has_aside = self.flights.iter().any(|flight| flight.aside.is_some());
         while let Some(first) = self.flights.front() {
@@ -234,8 +236,8 @@ impl EdenFile {
         spare.parity.extend(parity);
     }
 
-    /// Certifies the written spans at the front of the queue, and joins them to the file. Can be called again
-    /// after a shard failure.
+    /// Certifies the written spans at the front of the queue, and appends them to the file. Can be called
+    /// again after a shard failure.
     async fn join_written(&mut self) -> Result<()> {
         while let Some(first @ SpanInFlight { state: SpanFlightState::Written(proven), .. }) =
             self.flights.front()
@@ -262,7 +264,8 @@ impl EdenFile {
         };
         let result = self.client.shared.write_one(file, write_op::Op::ExtendEden(op)).await?;
         let Err(refusal) = eden_reply(result, &self.what) else { return Ok(()) };
-        // The span may already have joined, during a pause or through a request whose reply was lost.
+        // The span may already have been appended to the file, while the writer was paused or through a
+        // request whose reply was lost.
         let (_, stored) = self.stat().await?;
         if stored.size > flight.offset { Ok(()) } else { Err(refusal) }
     }

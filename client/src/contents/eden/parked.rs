@@ -1,4 +1,5 @@
-//! Finishes a file without giving it a name, so that its writer can read it and borrow from it.
+//! Finishes a file without giving it a name, so that its writer can read it and share its data with other
+//! files.
 
 use bytes::Bytes;
 use eggs_proto::pb::write_op;
@@ -11,12 +12,12 @@ use crate::error::{ClientError, Result, if_found};
 use crate::types::Replace;
 
 /// A finished file that is not in any directory. The file exists until this value is dropped, and afterwards
-/// for as long as other files borrow from it.
+/// for as long as other files share its data.
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct Parked {
     pub inode: InodeId,
-    /// The eden file that keeps the parked file alive by borrowing all of it.
+    /// An unfinished (eden) file that keeps the unnamed file alive by sharing all of its data.
     _keeper: Unpublished,
 }
 
@@ -29,8 +30,8 @@ impl EdenFile {
         let may_be_parked = std::mem::replace(&mut self.may_be_linked, true);
         let (mut results, keeper) = Unpublished::begin(&self.client.shared, inode.shard(), vec![op]).await?;
         let result = results.pop().ok_or_else(|| ClientError::other_reply("write"))?;
-        // If the reply to an earlier request was lost, the keeper created by that request is unknown, and
-        // lasts until its deadline.
+        // If the reply to an earlier request was lost, this client does not know the keep-alive file (keeper)
+        // that the request created. That file remains until its deadline.
         if let Err(error) = eden_reply(result, &self.what)
             && (!may_be_parked || if_found(self.client.stat_inode(inode).await)?.is_none())
         {

@@ -1,5 +1,5 @@
-//! Requests that add loans and pieces to a file that is being written. `eggs_client_core::pieces::Lending`
-//! determines their order (CL-33).
+//! Requests that add shared data (loans and pieces) to a file that is being written.
+//! `eggs_client_core::pieces::Lending` determines the order of the requests (CL-33).
 
 use eggs_proto::pb::{write_op, write_result};
 use eggs_proto::{ShardId, pb};
@@ -8,7 +8,8 @@ use super::{EdenFile, without_spans};
 use crate::error::{ClientError, Result};
 
 impl EdenFile {
-    /// Records lenders from other shards in this file, so that their loans end when this file does.
+    /// Records in this file the source files on other shards (lenders) whose data it shares, so that their
+    /// data is released when this file is destroyed.
     pub async fn list(&mut self, lenders: Vec<u64>) -> Result<()> {
         if self.has_begun() {
             self.extend(pb::ExtendEden { lenders, ..Default::default() }).await.map(drop)
@@ -29,7 +30,7 @@ impl EdenFile {
         }
     }
 
-    /// Certifies the last span, and appends pieces.
+    /// Certifies the last span, and appends shared ranges (pieces) to the file.
     pub async fn add(&mut self, pieces: pb::NewPieces) -> Result<()> {
         self.begin_if_empty().await?;
         self.settle_last().await?;

@@ -1,8 +1,8 @@
-//! Writes a file that consists of one short span to reserved places, and links it. This takes one round trip
-//! to the disks and one write to the shard (CL-21).
+//! Writes a file that consists of one short span to blocks that were reserved in advance, and links the file.
+//! This takes one round trip to the disks and one write to the shard (CL-21).
 //!
-//! The file has not been created on the cluster, and its writer keeps the bytes, so after any failure the
-//! writer can continue as if nothing had happened.
+//! The file has not been created on the cluster, and its writer still has the bytes in memory, so after any
+//! failure the writer can continue as if nothing had happened.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,18 +22,19 @@ use crate::error::{ClientError, Result, if_found};
 use crate::names::by_path::optional;
 use crate::types::{Published, Replace};
 
-/// Timeout for writing to reserved places. Slower blocks are rewritten in the normal way, which can replace
-/// slow disks.
+/// Timeout for writing to reserved blocks. Blocks that take longer are rewritten in the normal way, which can
+/// replace slow disks.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A reservation that a writer has taken. The reservation is abandoned when this value is dropped.
+/// A reservation of blocks that a writer has claimed. The reservation is abandoned when this value is
+/// dropped.
 pub(crate) struct TakenReservation {
     kind: Kind,
     reservation: Reservation,
     begun: Unpublished,
 }
 
-/// A file in reserved places for which `LinkEden` has been sent.
+/// A file that was written to reserved blocks, and for which `LinkEden` has been sent.
 #[derive(Debug)]
 pub(super) struct ReservedLinkAttempt {
     file: InodeId,
@@ -44,10 +45,10 @@ pub(super) struct ReservedLinkAttempt {
 }
 
 impl EdenFile {
-    /// Takes reserved places for the file's only span, if the client has any.
+    /// Claims reserved blocks for the file's only span, if the client has any.
     pub fn places(&self, storage: Storage) -> Result<Option<TakenReservation>> {
         let shared = &self.client.shared;
-        // Only the shard knows whether a span should spill.
+        // Only the shard knows whether the disks are so full that a span should spill to a bucket.
         let may_spill = self.spills && shared.cached_map().has_bucket;
         let is_plain = !self.has_begun() && !may_spill && self.more.afterwards.is_none();
         let Some(kind) = Kind::of(self.directory.shard(), storage).filter(|_| is_plain) else {
@@ -59,8 +60,8 @@ impl EdenFile {
         Ok(Some(TakenReservation { kind, reservation, begun }))
     }
 
-    /// Combines [`EdenFile::push`] and [`EdenFile::link`], using reserved places. Returns `None` if the
-    /// places were unusable, in which case nothing has changed. After an error, call
+    /// Combines [`EdenFile::push`] and [`EdenFile::link`], using reserved blocks. Returns `None` if the
+    /// blocks were unusable, in which case nothing has changed. After an error, call
     /// [`EdenFile::end_attempt`] before linking the file in any way.
     pub async fn link_in(
         &mut self,
@@ -117,8 +118,8 @@ impl EdenFile {
         Ok(Some(published))
     }
 
-    /// Ensures that the last attempt can no longer take effect. Returns the published file if the attempt had
-    /// already succeeded and its reply was lost.
+    /// Ensures that the last attempt to link the file with reserved blocks can no longer take effect. Returns
+    /// the published file if the attempt had already succeeded and its reply was lost.
     pub async fn end_attempt(&mut self) -> Result<Option<Published>> {
         let Some(&ReservedLinkAttempt { file, cookie, sum, expected, .. }) = self.attempt.as_ref() else {
             return Ok(None);

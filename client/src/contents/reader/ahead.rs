@@ -45,7 +45,8 @@ impl FileReadAhead {
             return None;
         };
         if sequence.stream.is_none() {
-            // Stream from a second handle, because the open file must not keep itself alive.
+            // Stream from a second handle, because a stream that referred to the open file that owns it would
+            // form a reference cycle.
             sequence.stream = Some(FileStream::with_initial_window(Arc::new(open.twin()), offset, window));
         }
         // If this read is dropped, the bytes that it took from the stream are lost. Reset the sequence, and

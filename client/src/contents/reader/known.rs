@@ -15,15 +15,15 @@ use crate::error::{Result, if_found};
 use crate::types::Published;
 
 /// The information that a version's writer had when it published the version
-/// ([`crate::FileWriter::remember`]): the pieces and the unborrowed bytes, both of the version and of its
-/// lenders. This value does not keep the version in use.
+/// ([`crate::FileWriter::remember`]): the shared ranges (pieces) and the unshared bytes, both of the version
+/// and of its source files. This value does not keep the version in use.
 #[derive(Debug, Clone)]
 pub struct WrittenVersion {
     pub(crate) published: Published,
     pub(crate) directory: InodeId,
     pub(crate) own: Bytes,
-    /// Number of bytes in holes. `None` if the version has no pieces, in which case `own` is its entire
-    /// contents.
+    /// Number of bytes in holes. `None` if the version has no shared ranges (pieces), in which case `own` is
+    /// its entire contents.
     pub(crate) hole_bytes: Option<u64>,
     pub(crate) catalog: Arc<Mutex<Catalog>>,
 }
@@ -33,7 +33,7 @@ pub struct WrittenVersion {
 pub struct ClosedFile(ReaderState);
 
 impl WrittenVersion {
-    /// Returns the version's entire contents, unless it has pieces.
+    /// Returns the version's entire contents, unless it has shared ranges (pieces).
     pub fn contents(&self) -> Option<&Bytes> {
         self.hole_bytes.is_none().then_some(&self.own)
     }
@@ -48,8 +48,8 @@ impl WrittenVersion {
         self.catalog.lock().bytes().max(self.own.len())
     }
 
-    /// Opens the version without a lookup, to read it or to borrow from it. The reader's metadata contain
-    /// only the inode, size, CRC and holes.
+    /// Opens the version without a lookup, to read it or to share its data with another file. The reader's
+    /// metadata contain only the inode, size, CRC and holes.
     pub fn open<'a>(&'a self, client: &'a Client) -> BoxFuture<'a, Result<FileReader>> {
         Box::pin(async move {
             let inode = self.published.inode;

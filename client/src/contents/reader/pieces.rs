@@ -1,4 +1,4 @@
-//! The structure of a file: its holes, and the ranges that it borrows.
+//! The structure of a file: its holes, and the ranges whose data comes from other files.
 
 use eggs_client_core::pieces::Source;
 use eggs_proto::InodeId;
@@ -9,7 +9,7 @@ use crate::Client;
 use crate::contents::resolver::EXTENTS_MAX;
 use crate::error::Result;
 
-/// A range of a file that shares contents ([`Client::pieces`]).
+/// One range of a file that shares data with other files ([`Client::pieces`]).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Piece {
@@ -23,7 +23,8 @@ pub struct Piece {
 
 /// # Reading files
 impl Client {
-    /// Returns all pieces of a file. The list is empty if the file's [spans](Client::spans) are its contents.
+    /// Returns the ranges (pieces) that make up a file with shared data. The list is empty if the file's
+    /// contents are simply its own [spans](Client::spans).
     pub fn pieces(&self, file: InodeId) -> BoxFuture<'_, Result<Vec<Piece>>> {
         Box::pin(async move {
             if file.special_file().is_some() {

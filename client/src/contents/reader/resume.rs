@@ -34,8 +34,8 @@ impl FileReader {
         self.span_end(0).await
     }
 
-    /// Returns the end of the span that contains `offset`. Pieces can have any length, so a file with pieces
-    /// is treated as having spans of the default size.
+    /// Returns the end of the span that contains `offset`. Shared ranges (pieces) can have any length, so a
+    /// file with them is treated as having spans of the default size.
     async fn span_end(&self, offset: u64) -> Result<u64> {
         if self.resolver().has_pieces().await? {
             return Ok(self.size().min(offset.saturating_add(DEFAULT_SPAN_BYTES.into())));
@@ -62,7 +62,8 @@ impl FileReader {
     }
 
     /// Returns the combined CRC of the spans that end within `length` bytes, both with and without the last
-    /// of them. If `compare` is given, stops at the first span that differs in that file.
+    /// of those spans. If the local file `compare` is given, stops at the first span whose bytes differ in
+    /// that file.
     async fn whole_spans(&self, length: u64, compare: Option<&Arc<File>>) -> Result<(Crc, Crc)> {
         let mut sum = Crc::default();
         let mut before_last = Crc::default();

@@ -168,7 +168,7 @@ impl Resolver {
         })
     }
 
-    /// Returns the end of the piece that has the byte at `offset`.
+    /// Returns the end offset of the shared range (piece) that contains `offset`.
     async fn piece_end(&self, offset: u64) -> Result<u64> {
         let pieces = self.ask(|catalog| catalog.pieces(self.reading.file)).await?;
         let mut ends = pieces.iter().map(|piece| piece.start.length + piece.sum.length);

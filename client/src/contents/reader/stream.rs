@@ -1,7 +1,7 @@
 //! Reads a file in order, ahead of its consumer.
 //!
-//! Memory: [`crate::Options::read_ahead`] bytes and one segment. On a wide cluster, a consumer that waits
-//! gets [`extra_memory`].
+//! Memory use is [`crate::Options::read_ahead`] bytes plus one segment. On a cluster with many hosts, the
+//! stream also uses [`extra_memory`] if its consumer has to wait.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use crate::types::DEFAULT_READ_AHEAD;
 /// Number of bytes that a stream fetches as one segment, enough for several messages from each block.
 const SEGMENT_BYTES: u64 = 8 << 20;
 
-/// The window doubles whenever the consumer has waited for this long.
+/// The read-ahead window doubles whenever the consumer has waited for this long.
 const WIDENS_AFTER: Duration = Duration::from_millis(20);
 
 #[derive(Debug)]
@@ -183,8 +183,8 @@ impl FileStream {
         Ok(Some(chunks))
     }
 
-    /// Returns the size to which the window may grow while the consumer waits. The window does not grow if
-    /// the caller chose less than the default read-ahead.
+    /// Returns the size to which the read-ahead window may grow while the consumer waits. The window does not
+    /// grow if the caller chose less than the default read-ahead.
     fn wide_window(&self) -> u64 {
         let width = self.open.resolver.reading.client.shared.cached_map().width;
         if self.window_max < DEFAULT_READ_AHEAD { 0 } else { width.ahead_bytes() }
@@ -220,7 +220,7 @@ impl FileStream {
         let wanted = self.window.min(SEGMENT_BYTES);
         let first = resolver.extents(self.scheduled..size, 1).await?.swap_remove(0);
         if first.length() < wanted && resolver.has_pieces().await? {
-            // Short pieces share cells with their neighbours.
+            // Fetch short shared ranges (pieces) together, because neighbouring ranges use the same cells.
             return Ok(wanted.min(size - self.scheduled));
         }
         if let Extent::Stored(SpanRange { span, range, .. }) = &first

@@ -32,8 +32,8 @@ impl SpanReader {
         };
         let bytes = (range.len() / layout.data()) as u64;
         let is_long = bytes >= LONG_FETCH_BYTES && range.len() >= layout.stripe_size();
-        // Do not switch between hard disks, because a hard disk has read ahead in the block that was last
-        // requested from it.
+        // Do not switch between hard disks, because that would waste the data that a disk has already read
+        // ahead.
         if !is_long || !shared.options.hedge || span.storage_class == CLASS_HDD {
             return Vec::new();
         }
@@ -61,8 +61,8 @@ pub(super) struct FetchMonitor<'a> {
     shared: &'a Arc<ClientShared>,
     all: Vec<Arc<Fetching>>,
     late: Vec<u32>,
-    /// The most recent late fetch, if it would only waste its link's bandwidth once other blocks are
-    /// requested.
+    /// The most recent late fetch, if continuing it would only waste network bandwidth once other blocks are
+    /// requested in its place.
     behind: Option<Arc<Fetching>>,
     paused: Vec<Arc<Fetching>>,
 }
@@ -136,7 +136,8 @@ impl FetchMonitor<'_> {
                 ..own
             }));
         }
-        // The host delivers too little for this hedge to waste much, so it needs no budget.
+        // This host delivers so little that hedging its fetch wastes little bandwidth, so the hedge is not
+        // charged to the hedging budget.
         if own.is_far_behind(&compared) {
             return FetchStatus::Behind;
         }
@@ -146,7 +147,8 @@ impl FetchMonitor<'_> {
         };
         let most = self.shared.options.hedge_after_max;
         let usual = latencies.hedge_after(service, length, most);
-        // While no other block has arrived either, the client's own link is the likely cause.
+        // While no other block has arrived either, the client's own network link is the likely cause of the
+        // delay.
         let quickest = others().filter(|other| other.has_ended()).map(|other| other.took()).min();
         let patience =
             quickest.map_or(if is_alone { usual } else { most }, |took| (2 * took).clamp(usual, most));

@@ -11,9 +11,9 @@ use tokio::time::{sleep, timeout};
 
 use super::{SpanReadTarget, SpanReader};
 
-/// Timeout for substitute fetches, as a multiple of one fetch's usual time, and at least
-/// [`SUBSTITUTES_WAIT_MIN`]. All substitutes must arrive, and the fallback of reading whole cells costs many
-/// times as much.
+/// Timeout for the fetches from other blocks that substitute for a late fetch, as a multiple of one fetch's
+/// usual time, and at least [`SUBSTITUTES_WAIT_MIN`]. The timeout is generous because all substitutes must
+/// arrive, and the fallback of reading whole cells costs many times as much.
 const SUBSTITUTES_WAIT_FACTOR: u32 = 4;
 const SUBSTITUTES_WAIT_MIN: Duration = Duration::from_millis(20);
 
@@ -56,8 +56,8 @@ impl SpanReader {
             shared.counters.hedges.add(1);
             let last_chance = sleep(self.substitutes_wait(part));
             let bytes = Box::pin(self.substitute(span, part)).await;
-            // If the substitutes fail, keep waiting for the late fetch, which is far cheaper than whole
-            // cells.
+            // If the substitute fetches from other blocks fail, keep waiting for the late fetch, which is far
+            // cheaper than reading whole cells.
             if bytes.is_none() {
                 last_chance.await;
             }
@@ -86,7 +86,7 @@ impl SpanReader {
         }
     }
 
-    /// Gets a part from the other blocks of its span.
+    /// Recovers part of a cell from the other blocks of its span.
     async fn substitute(&self, span: &StoredSpan, part: &CellPart) -> Option<Bytes> {
         let shared = &self.client.shared;
         let substitutes = part.substitutes(span, shared.standing())?;

@@ -2,7 +2,7 @@
 //! which ranges are borrowed, that is, stored as shared references.
 //!
 //! New bytes go into the file's own spans as they arrive. Holes and ranges are only recorded, and become
-//! pieces when the file is finished.
+//! entries in the file's list of ranges (pieces) when the file is finished.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -25,26 +25,27 @@ use crate::error::{ClientError, Result, if_found};
 use crate::types::Published;
 use crate::{Directory, SMALL_FILE_BYTES_MAX};
 
-/// Runs of zeros shorter than this are stored as data. A hole that is not a piece ends the preceding span,
-/// which costs extra requests.
+/// Runs of zeros shorter than this are stored as data. In a file without shared ranges (pieces), a hole ends
+/// the preceding span, which costs extra requests.
 const ZERO_SPAN_BYTES_MIN: usize = 64 << 10;
 /// The number of bytes read when a short range is copied, because the following ranges are usually in the
 /// same cells.
 const WINDOW_BYTES: usize = 4 * ZERO_SPAN_BYTES_MIN;
-/// A whole file of up to this size is copied about as fast as it is borrowed, and its copy is read faster.
+/// A whole file of up to this size is copied instead of shared, because copying is about as fast and the copy
+/// is faster to read.
 const COPIED_FILE_BYTES_MAX: u64 = 64 << 10;
 
 /// A writer's record of the bytes that are not in its own spans.
 #[derive(Debug, Default)]
 pub(super) struct Composer {
     stage: ComposeStage,
-    /// Bytes of holes and ranges in the recipe.
+    /// Total size of the holes and ranges of other files that have been recorded so far.
     noted: u64,
     /// The cached CRC of a prefix of the file's own spans, so that no byte is checksummed twice.
     summed: Crc,
-    /// The files that the recipe names.
+    /// The source files from which ranges have been recorded.
     sources: BTreeMap<InodeId, FileReader>,
-    /// The catalog of the first source.
+    /// The cache of spans and shared ranges (the catalog) of the first source file.
     catalog: Option<Arc<Mutex<Catalog>>>,
     /// The data read for the last short range that was copied, as (file, offset, bytes).
     window: (InodeId, u64, Bytes),
@@ -52,12 +53,12 @@ pub(super) struct Composer {
 
 #[derive(Debug, Default)]
 enum ComposeStage {
-    /// The file gets no pieces.
+    /// The file gets no shared ranges (pieces), and consists only of its own spans.
     #[default]
     Plain,
     Noting(Box<Recipe>),
-    /// The ranges that the plan copies are being appended to the file's own spans. If that is interrupted,
-    /// the file cannot be finished.
+    /// The ranges that will be copied instead of shared are being appended to the file's own spans. If that
+    /// is interrupted, the file cannot be finished.
     Copying,
     Lending(Box<Lending>),
 }
@@ -80,7 +81,7 @@ impl Composer {
         }
     }
 
-    /// Returns whether writing has ended and the file has pieces.
+    /// Returns whether writing has ended and the file has shared ranges (pieces).
     pub fn is_planned(&self) -> bool {
         matches!(self.stage, ComposeStage::Lending(_))
     }
@@ -99,7 +100,8 @@ impl Composer {
         Ok(bytes.slice((range.start - *start) as usize..(range.end - *start) as usize))
     }
 
-    /// Keeps the sources alive, because no shared reference protects them until the file is finished.
+    /// Sends keep-alives for the source files, because no shared reference protects them from garbage
+    /// collection until the new file is finished.
     pub fn hold_sources(&self) {
         self.sources.values().for_each(FileReader::hold);
     }
@@ -107,14 +109,15 @@ impl Composer {
 
 /// # Shared contents
 impl Directory {
-    /// Returns whether files in this directory may borrow bytes from other files, according to the policy
+    /// Returns whether files in this directory may share data with other files, according to the policy
     /// `share`. If so, the cost of changing a file is proportional to the size of the change.
     pub fn shares_contents(&self) -> bool {
         policy::shares(&self.policies)
     }
 
-    /// Returns whether a copy of `source` in this directory would borrow its bytes. A copy does not borrow if
-    /// `source` is small, is stored under other policies, or is outside an area of this directory.
+    /// Returns whether a copy of `source` in this directory would share its data. The data is copied instead
+    /// if `source` is small, is stored under other policies, or is outside an access area that this directory
+    /// is in.
     pub fn would_share<'a>(&'a self, source: &'a FileReader) -> BoxFuture<'a, Result<bool>> {
         Box::pin(async move { Ok(source.size() > COPIED_FILE_BYTES_MAX && self.may_borrow(source).await?) })
     }
@@ -123,8 +126,9 @@ impl Directory {
         source.resolver().reading.client.cluster_id() == self.client.cluster_id()
     }
 
-    /// Returns whether a file in this directory may borrow from `source`. Readers of a borrower can fetch all
-    /// of its lenders' contents, so they must already be allowed to read those.
+    /// Returns whether a file in this directory may share data from `source`. Anyone who can read such a file
+    /// can fetch the entire contents of its source files, so they must already be allowed to read those
+    /// sources.
     async fn may_borrow(&self, source: &FileReader) -> Result<bool> {
         let resolver = source.resolver();
         Ok(self.shares_contents()
@@ -136,14 +140,15 @@ impl Directory {
             && resolver.ask(|catalog| catalog.is_stored_by(source.inode(), &self.rules)).await?)
     }
 
-    /// Returns whether the id of `source` is final, so that pieces can refer to it. A queued file gets
-    /// another id if its lease expires.
+    /// Returns whether the id of `source` is final, so that shared ranges (pieces) can refer to it. A queued
+    /// file gets another id if its lease expires.
     async fn has_final_id(&self, source: &FileReader) -> Result<bool> {
         let shared = &self.client.shared;
         if !shared.defers() {
             return Ok(true);
         }
-        // A plan copies such a short file anyway, and the copy can be queued without waiting.
+        // Do not wait for the id of a short file. Such a file is copied instead of shared anyway, and the
+        // copy can be queued without waiting.
         Ok(source.size() > Limits::default().small_bytes && shared.keeps_its_id(source.inode()).await?)
     }
 }
@@ -177,7 +182,7 @@ impl FileWriter {
     }
 
     /// Appends a range of another file, which must not be purged before this file is published. The bytes are
-    /// borrowed if [the directory allows it](Directory::shares_contents) and `source` is stored as the
+    /// shared if [the directory allows it](Directory::shares_contents) and `source` is stored as the
     /// directory's policies require. Otherwise they are copied. `progress` receives the number of bytes
     /// written so far.
     ///
@@ -240,8 +245,8 @@ impl FileWriter {
         Ok(())
     }
 
-    /// Tells the recipe which areas the shard requires all lenders to be in. Areas in which the user writes
-    /// through a grant are excluded (AR-5).
+    /// Records the access areas that the shard requires all source files of shared data to be in. Areas in
+    /// which the user writes through a grant are excluded (AR-5).
     async fn keep_within_areas(&mut self) -> Result<()> {
         let client = &self.directory.client;
         let mut areas = if_found(client.recent_areas_of(self.directory.inode).await)?.unwrap_or_default();
@@ -254,8 +259,9 @@ impl FileWriter {
         Ok(())
     }
 
-    /// Declares that this file is joined from files in `directory`, which the caller deletes next. The file
-    /// therefore needs no additional space under that directory's quotas. Call this before the first range.
+    /// Declares that this file is assembled from files in `directory`, which the caller deletes next. The
+    /// file therefore needs no additional space under that directory's quotas. Call this before writing the
+    /// first range.
     #[doc(hidden)]
     pub fn joins_files_in(&mut self, directory: &Directory) {
         self.counted = directory.quotas();
@@ -263,8 +269,8 @@ impl FileWriter {
         self.claim = self.directory.claim_except(&self.counted).for_name(self.directory.inode, &self.name);
     }
 
-    /// Overrides the thresholds that decide what is copied instead of borrowed. Call this before the first
-    /// range.
+    /// Overrides the thresholds that decide which ranges are copied instead of shared. Call this before
+    /// writing the first range.
     #[doc(hidden)]
     pub fn borrow_within(&mut self, limits: Limits) {
         if let ComposeStage::Noting(recipe) = &mut self.composer.stage
@@ -288,8 +294,8 @@ impl FileWriter {
         })
     }
 
-    /// Opens the file that this writer has published. The reader shares the catalog of the sources' readers,
-    /// so that a chain of versions does not look up the same lenders repeatedly.
+    /// Opens the file that this writer has published. The reader reuses the metadata cache (catalog) of the
+    /// source files' readers, so that a chain of versions does not look up the same source files repeatedly.
     pub fn reader(&self, published: &Published) -> BoxFuture<'static, Result<FileReader>> {
         let client = self.directory.client.clone();
         let what = self.what.clone();
@@ -301,16 +307,16 @@ impl FileWriter {
         })
     }
 
-    /// Returns a copy of the bytes that the file does not borrow, if they are few and have not been sent yet.
-    /// Call this after [`FileWriter::send_pieces`], and pass the result to [`FileWriter::remember`].
+    /// Returns a copy of the file's own (unshared) bytes, if they are few and have not been sent yet. Call
+    /// this after [`FileWriter::send_pieces`], and pass the result to [`FileWriter::remember`].
     #[doc(hidden)]
     pub fn own_bytes(&self) -> Option<Bytes> {
         let has_all = self.eden.sum().length == 0 && self.buffer.len() as u64 <= SMALL_FILE_BYTES_MAX;
         has_all.then(|| Bytes::copy_from_slice(&self.buffer))
     }
 
-    /// Returns this writer's knowledge of the file that it has published, or `None` if that knowledge is
-    /// incomplete.
+    /// Returns the structure and own bytes of the file that this writer has published, for caching. Returns
+    /// `None` if the writer does not know all of them.
     #[doc(hidden)]
     pub fn remember(&self, published: &Published, own: Bytes) -> Option<WrittenVersion> {
         let pieces = match &self.composer.stage {
@@ -332,8 +338,8 @@ impl FileWriter {
         })
     }
 
-    /// Prevents the file from getting pieces, because a resumable file's progress must be evident from its
-    /// spans.
+    /// Prevents the file from getting shared ranges (pieces), because a resumable file's progress must be
+    /// evident from its spans.
     pub(super) fn stay_plain(&mut self) -> Result<()> {
         if self.composer.noted > 0 {
             return Err(ClientError::Invalid(format!(
@@ -364,7 +370,8 @@ impl FileWriter {
         *summed
     }
 
-    /// Tries to record `length` bytes in the recipe. Returns whether the recipe accepted them.
+    /// Tries to record `length` bytes as a hole or a range of another file, instead of writing them. Returns
+    /// whether they were recorded.
     fn note(&mut self, length: u64, add: impl FnOnce(&mut Recipe, Crc) -> bool) -> bool {
         let own = self.own_sum();
         let ComposeStage::Noting(recipe) = &mut self.composer.stage else { return false };
@@ -373,7 +380,7 @@ impl FileWriter {
         is_noted
     }
 
-    /// Returns a resolver that treats all files as lenders.
+    /// Returns a resolver that treats every file as a source of shared data (a lender).
     fn resolver(&self) -> Resolver {
         let reading = SpanReader::new(&self.directory.client, InodeId::NULL, &self.what);
         Resolver { reading, catalog: self.composer.catalog.clone().unwrap_or_default() }
@@ -389,7 +396,7 @@ impl FileWriter {
         Ok(())
     }
 
-    /// Ends the file: decides on its pieces, and copies what it does not borrow.
+    /// Ends writing: decides which ranges the file shares with other files, and copies the other ranges.
     async fn plan(&mut self, progress: &mut (dyn FnMut() + Send)) -> Result<()> {
         let own = self.own_sum();
         let resolver = self.resolver();
@@ -420,8 +427,9 @@ impl FileWriter {
         copied.or_else(|error| self.fall_back(error))
     }
 
-    /// Sends everything that a file with pieces needs before it is published. Publishing does this too, but
-    /// reports no `progress`, and many scattered changes take a long time. Nothing can be written afterwards.
+    /// Sends everything that a file with shared ranges (pieces) needs before it is published. Publishing does
+    /// this too, but reports no `progress`, and many scattered changes take a long time. Nothing can be
+    /// written afterwards.
     ///
     /// # Errors
     /// You can call this again unless [`FileWriter::has_failed`].
@@ -454,7 +462,7 @@ impl FileWriter {
             }
             LendingStep::Add(_) if !self.buffer.is_empty() => self.flush().await,
             LendingStep::Add(pieces) => {
-                // If no reply arrives, it is unknown which pieces the shard has.
+                // If no reply arrives, it is unknown which shared ranges (pieces) the shard has stored.
                 self.failed = true;
                 let added = self.eden.add(pieces).await;
                 self.failed = added.as_ref().is_err_and(|error| !error.is_lender_gone());
@@ -467,8 +475,8 @@ impl FileWriter {
         }
     }
 
-    /// Recovers from an error if it means that a lender is gone and the file can do without that lender.
-    /// Otherwise returns the error.
+    /// Recovers from an error if it means that a source of shared data (a lender) is gone and the file can do
+    /// without that source. Otherwise returns the error.
     pub(super) fn fall_back(&mut self, error: ClientError) -> Result<()> {
         let (ComposeStage::Lending(lending), true) = (&mut self.composer.stage, error.is_lender_gone())
         else {

@@ -48,7 +48,8 @@ impl FileWriter {
     pub fn publish(&mut self, expected: InodeId) -> BoxFuture<'_, Result<Published>> {
         Box::pin(async move {
             let published = self.publish_over(expected).await;
-            // A new file replaces a hard link. A version of the linked file must not.
+            // If the name is a hard link to `expected`, a new file may replace that link. A new version of
+            // the linked file must not.
             let is_version = self.eden.more.with_name.as_ref().is_some_and(|more| more.identity != 0);
             if is_changed(&published)
                 && !is_version
@@ -76,8 +77,8 @@ impl FileWriter {
             .extend(xattrs.into_iter().map(|(name, value)| pb::ExtendedAttribute { name, value }));
     }
 
-    /// Lets the file begin even if its directory has been removed, since [`FileWriter::move_to`] can give it
-    /// another one.
+    /// Lets the file be started even if its directory has been removed, since [`FileWriter::move_to`] can
+    /// give the file another directory.
     #[doc(hidden)]
     pub fn may_move(&mut self) {
         self.eden.may_move = true;
@@ -165,8 +166,8 @@ impl FileWriter {
         })
     }
 
-    /// Begins the file on the cluster now. From then on it can be written and [parked](FileWriter::park)
-    /// without its directory.
+    /// Starts the file on the cluster now. From then on it can be written and
+    /// [finished without a name](FileWriter::park) even if its directory is removed.
     #[doc(hidden)]
     pub fn outlive_directory(&mut self) -> BoxFuture<'_, Result<()>> {
         self.may_move();
@@ -226,7 +227,8 @@ impl FileWriter {
         (sum.unwrap_or_else(|| Crc::of(&self.buffer)), op)
     }
 
-    /// Hands a small file to the queue of a held directory, which writes the blocks of many files together.
+    /// Adds a small file to the queue of a directory with a write delegation (hold). The queue writes the
+    /// blocks of many files together.
     async fn queue(&self, replace: Replace, expected: InodeId) -> Result<Option<Published>> {
         let shared = &self.directory.client.shared;
         let eden = &self.eden;
@@ -239,8 +241,8 @@ impl FileWriter {
         {
             return Ok(None);
         }
-        // The shard may refuse this file, and a program must get that error instead of an early
-        // acknowledgement.
+        // Do not queue a file whose policies have less parity than its quotas require. The shard may refuse
+        // such a file, and a program must get that error instead of an early acknowledgement.
         let policies = self.directory.policies();
         if credit::least_parity(policies)
             .is_some_and(|parity| parity < credit::parity_min(totals::quotas(policies)))
@@ -253,8 +255,7 @@ impl FileWriter {
         queued.await?.map(|result| published(result, sum, &self.what)).transpose()
     }
 
-    /// Publishes a small file with one write to its shard. Returns `None` if no block places are reserved for
-    /// it.
+    /// Publishes a small file with one write to its shard. Returns `None` if no blocks are reserved for it.
     fn link_reserved(
         &mut self,
         replace: Replace,
@@ -275,7 +276,7 @@ impl FileWriter {
         })
     }
 
-    /// Returns the file if an earlier attempt with reserved places has published it.
+    /// Returns the file if an earlier attempt with reserved blocks has published it.
     async fn find_attempt(&mut self) -> Result<Option<Published>> {
         let found = self.eden.end_attempt().await?;
         if found.as_ref().is_some_and(|published| published.size != self.written()) {
@@ -325,7 +326,8 @@ impl FileWriter {
         given.map(|()| published).map_err(|error| error.on(&self.what))
     }
 
-    /// Returns the file under the name if it is the one that an unanswered request has put there.
+    /// Returns the file that now has this writer's name, if an earlier request that got no reply created that
+    /// file.
     async fn find_put(&self, size: u64, crc: u32, expected: InodeId) -> Result<Option<Published>> {
         let Some(found) = if_found(self.directory.lookup(&self.name).await)? else { return Ok(None) };
         let mtime = self.options.attributes.and_then(|attributes| attributes.mtime).map(Time);
@@ -353,8 +355,8 @@ impl Directory {
         self.make_placeholder(name.as_ref(), options, MoreAttributes::default(), false).await
     }
 
-    /// Like [`Directory::put_placeholder`], but in a held directory this does not wait for the placeholder to
-    /// be durable.
+    /// Like [`Directory::put_placeholder`], but in a directory with a write delegation (hold) this does not
+    /// wait for the placeholder to be durable.
     #[doc(hidden)]
     pub async fn queue_placeholder(
         &self,

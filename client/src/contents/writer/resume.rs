@@ -16,9 +16,9 @@ use crate::types::{CreateOptions, Unfinished};
 use crate::{Client, Directory, FileReader};
 
 impl FileWriter {
-    /// Begins the file on the cluster now and makes it resumable. If this writer is dropped or its process is
-    /// killed, the cluster keeps what was written for an hour, and [`Directory::resume`] continues it. A
-    /// resumable file borrows no bytes from other files.
+    /// Starts the file on the cluster now and makes it resumable. If this writer is dropped or its process is
+    /// killed, the cluster keeps the written data for an hour, and [`Directory::resume`] continues the file.
+    /// A resumable file shares no data with other files.
     pub fn leave(&mut self) -> BoxFuture<'_, Result<Unfinished>> {
         Box::pin(async move {
             self.stay_plain()?;

@@ -30,7 +30,8 @@ const TYPE_BITS: u32 = 0o170_000;
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Extra {
-    /// The [`seal`] of the metadata.
+    /// A hash ([`seal`]) of the standard metadata fields, which shows whether another program has changed
+    /// them.
     pub seal: String,
     /// The [`fingerprint`] of the file's extended attributes, including attributes that did not fit into the
     /// object.
@@ -38,13 +39,13 @@ pub(super) struct Extra {
     /// The values of the [`FIELDS`] whose names are already used by the file's own user metadata.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub fields: eggs_cloud::Metadata,
-    /// The file's S3 record, without the headers that the object itself carries.
+    /// The file's stored S3 properties (its record), without the headers that the object itself carries.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub record: Option<Record>,
     /// A copy of the object's tags, because not every server stores tags.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub tags: Tags,
-    /// Whether all `user.*` attributes came from S3.
+    /// Whether all `user.*` attributes came from S3 `x-amz-meta-*` headers.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub noted: bool,
     /// The other extended attributes, with their values in base64.

@@ -15,15 +15,16 @@ use super::{BucketSyncJob, attributes};
 use crate::Result;
 use crate::xattrs::{self, Xattrs};
 
-/// Whether an object specifies a mode. If it does, the note also covers the file's mode, owner and ACL.
+/// Whether an object specifies a mode. If it does, the import note on the file also covers the file's mode,
+/// owner and ACL.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ModePresence {
     Stated,
     Unknown,
 }
 
-/// Builds the note that links an imported file to its object. S3 keeps the ETag when only metadata changes,
-/// so the note also has the object's modification time.
+/// Builds the import note, an extended attribute that links an imported file to its object. S3 keeps the ETag
+/// when only metadata changes, so the note also has the object's modification time.
 fn note(listed: &Listed, attributes: NewAttributes, mut xattrs: Xattrs, access: ModePresence) -> String {
     let NewAttributes { mode, uid, gid, mtime } = attributes;
     xattrs.retain(|(name, _)| access == ModePresence::Stated || !acl::is_acl(name));
@@ -91,7 +92,8 @@ fn has_contents(job: &BucketSyncJob, stated: &ObjectAttributes, file: &Metadata)
         return file.crc.unwrap_or_default() == crc
             && (job.options.checksum || stated.mtime == Some(file.mtime));
     }
-    // Without a CRC, only the ETag shows that an object was replaced by one of the same size and time.
+    // The object has no CRC, so only the ETag can show that it was replaced by an object of the same size and
+    // time.
     match record::find(&file.xattrs, SOURCE_ETAG) {
         _ if job.options.checksum => false,
         Some(note) => {

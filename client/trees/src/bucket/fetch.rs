@@ -166,8 +166,8 @@ impl Visitor for BucketImport {
                 job.run.is_refused(object::apply_marker(job, &key, directory, &node.path).await)?;
             entered.broken |= is_refused;
             if is_refused && !node.exists {
-                // The marker's attributes could not be applied. Make the new directory private, because the
-                // original may be private.
+                // The attributes of the directory's marker object could not be applied. Make the new
+                // directory private, because the original may be private.
                 let changes = AttributeChanges { mode: Some(0o700), ..AttributeChanges::default() };
                 job.run.client().set_attributes_inode(directory.inode(), changes).await.about(&node.path)?;
             }

@@ -20,8 +20,8 @@ pub(super) async fn is_marked(job: &BucketSyncJob, key: &str, listed: &Listed) -
     Ok(mark.is_some_and(|mark| mark.eq_ignore_ascii_case("true")))
 }
 
-/// Removes directory marker objects from the pairs of an import, and adds them to the directories of
-/// `objects`.
+/// Removes the objects that only mark directories from an import's `pairs` of objects and files, and records
+/// them as directories in `objects`.
 pub(super) async fn take(
     job: &BucketSyncJob,
     directory: &str,

@@ -159,7 +159,8 @@ impl ObjectAttributes {
         let count = stated.len();
         let mut xattrs =
             stated.into_iter().map(|(name, value)| (name.into(), value.into())).collect::<Xattrs>();
-        // Use at most half of the xattr limit. The other half is reserved for the record and the tags.
+        // Use at most half of the xattr limit. The other half is reserved for the stored S3 properties (the
+        // record) and the tags.
         let mut room = XATTR_BYTES_MAX / 2;
         xattrs.retain(|(name, value)| {
             room = room.saturating_sub(name.len() + value.len());
@@ -167,8 +168,8 @@ impl ObjectAttributes {
         });
         let has_all = xattrs.len() == count && self.tags.is_some();
         xattrs.extend(properties::noted(&xattrs).filter(|_| is_noted));
-        // Notes are valid only together with a record. The record may not have fit into the object, so create
-        // an empty one if necessary.
+        // The note of which `user.*` attributes came from S3 is valid only together with stored S3 properties
+        // (a record). The record may not have fit into the object, so create an empty one if necessary.
         let has_notes = record::find(&xattrs, properties::NOTED).is_some();
         let bare = has_notes.then(|| Record { of: (self.object.size, crc), ..Record::default() });
         xattrs.extend(self.record(crc).or(bare).as_ref().map(Record::to_xattr));
@@ -183,7 +184,8 @@ impl ObjectAttributes {
         !(is_extra || name == FOLDER || self.is_ours && is_field)
     }
 
-    /// Returns the S3 record for the file, or `None` if the exported original had no record.
+    /// Returns the S3 properties (the record) to store with the file, or `None` if the exported original had
+    /// none.
     fn record(&self, crc: u32) -> Option<Record> {
         let header = |name: &str| self.object.headers.get(name).map(String::as_str);
         let mut headers = Record::with_headers(header).unwrap_or_default().headers;

@@ -1,5 +1,5 @@
-//! Counts the entries that an export leaves out. A round sees only what has changed, so it adjusts the count
-//! of the previous round.
+//! Counts the entries that an export leaves out. Each run (round) of the export only visits what has changed,
+//! so it adjusts the count of the previous run.
 
 use eggs_proto::pb;
 use parking_lot::Mutex;
@@ -14,7 +14,7 @@ pub(super) enum LeftOutReason {
     Attributes,
 }
 
-/// Whether the tree has a left-out entry now, and whether it had that entry in the previous round.
+/// Whether the tree has a left-out entry now, and whether it had that entry in the export's previous run.
 #[derive(Clone, Copy)]
 pub(super) struct EntryPresence {
     pub now: bool,
@@ -28,8 +28,8 @@ pub(super) struct LeftOutTally {
 }
 
 impl LeftOutTally {
-    /// Continues the count of the previous round. Starts from zero if there is no such count, or if new paths
-    /// must be found for it.
+    /// Continues the count of left-out entries from the export's previous run. Starts from zero if there is
+    /// no such count, or if a count has no example paths left, so that new ones must be found.
     pub fn after(before: Option<pb::LeftOut>) -> LeftOutTally {
         let before = before.filter(|before| {
             !before
@@ -42,7 +42,7 @@ impl LeftOutTally {
         LeftOutTally { continues: before.is_some(), counted: before.unwrap_or_default().into() }
     }
 
-    /// Whether the round must also list the directories that have not changed.
+    /// Returns whether this run of the export must also list the directories that have not changed.
     pub fn needs_whole_tree(&self) -> bool {
         !self.continues
     }

@@ -50,7 +50,7 @@ pub(super) struct MergeSide {
     pub folder_blobs: BTreeSet<Bytes>,
     /// The subdirectories seen so far. In a bucket they have no inode.
     pub directories: BTreeMap<Bytes, InodeId>,
-    /// The names of the placeholders seen so far.
+    /// The names of the placeholders (empty files that reserve a name until it is published) seen so far.
     pub placeholders: BTreeSet<Bytes>,
     /// Whether part of the directory could not be listed. The error has already been reported.
     pub is_broken: bool,
@@ -197,14 +197,15 @@ impl MergeSide {
     }
 }
 
-/// Returns the real name of a file that is stored under the second name `second`, or `None` if this is not a
-/// second name.
+/// Returns the real name of a file that is stored under the alternate (second) name `second` because a
+/// directory has its name. Returns `None` if `second` is not such a name.
 pub(super) fn own_name(second: &Bytes) -> Option<Bytes> {
     key::of_name(second, true).filter(|own| own.len() < second.len()).map(|own| second.slice(..own.len()))
 }
 
 /// Returns the names that must be listed to pair `names` the same way as a full listing would. Returns `None`
-/// if everything must be listed, because the pairing of a second name depends on its neighbours.
+/// if everything must be listed, because the pairing of a file's alternate (second) name depends on its
+/// neighbours.
 pub(super) fn with_second_names(mut names: BTreeSet<Bytes>) -> Option<SomeNames> {
     if names.iter().any(|name| name.contains(&1)) {
         return None;

@@ -140,7 +140,8 @@ impl Visitor for Sender {
         let may_remove = job.options.delete && !now.is_broken;
         entered.broken |= now.is_broken || known.is_broken;
         for (name, now, known) in merge::directories(now, known) {
-            // Exports by version 0.3.0 also sent the parts of multipart uploads.
+            // Treat the upload directory as absent, because exports by version 0.3.0 also sent the parts of
+            // multipart uploads.
             let has_parts =
                 placeholders::is_uploads(&name, true) && self.export.is_some() && self.earlier.is_none();
             let now = now.filter(|_| !has_parts);

@@ -74,8 +74,9 @@ impl NewObject {
         let provider = self.provider;
         let sent = record.headers.iter().filter(|(name, value)| is_header(name, value, provider));
         self.description.headers.extend(sent.map(|(name, value)| (name.clone(), value.clone())));
-        // Every object has a content type, so only the record shows that the file had one. Non-ASCII values
-        // also stay in the record, because some servers accept only ASCII.
+        // Every object has a content type, so that header must stay in the metadata record to show that the
+        // file had one. Non-ASCII header values also stay in the record, because some servers accept only
+        // ASCII.
         record.headers.retain(|name, value| {
             name == CONTENT_TYPE || !value.is_ascii() || !is_header(name, value, provider)
         });
@@ -108,7 +109,8 @@ impl NewObject {
 /// must not include the ACL's mask.
 fn fields(file: &Metadata, provider: Provider) -> eggs_cloud::Metadata {
     let mode = attributes::type_bits(file.kind) | xattrs::mode_without_acl(&file.xattrs, file.mode) & 0o7777;
-    // s3fs would mistake a marker with an octal mode for a file.
+    // Write a directory's mode in decimal, because s3fs would mistake a directory marker object with an octal
+    // mode for a file.
     let mode = if file.is_directory() { mode.to_string() } else { format!("{mode:o}") };
     let mut fields = vec![("mode", mode), ("uid", file.uid.to_string()), ("gid", file.gid.to_string())];
     if !file.is_directory() {

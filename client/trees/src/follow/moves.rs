@@ -21,8 +21,8 @@ use crate::run::OperationRun;
 use crate::transfer::destination::make_or_find;
 use crate::{About, ClusterPath, Difference, Error, Event, Result, TreePath, Trees};
 
-/// Maximum number of moves per round, counted separately for files and directories. Further moved entries are
-/// copied.
+/// Maximum number of moves replayed per sync round, counted separately for files and directories. Further
+/// moved entries are copied.
 const MOVES_MAX: usize = 1 << 16;
 
 #[derive(Debug, Default)]
@@ -40,7 +40,8 @@ struct SourceMove {
     original: InodeId,
 }
 
-/// Replays the moves made below `top` in the source between the `complete` round and the instant `at`.
+/// Replays at the destination the moves made below `top` in the source, between the last `complete` sync
+/// round and the instant `at`.
 pub(super) async fn repeat(
     trees: &Trees,
     source: &Client,
@@ -102,7 +103,7 @@ async fn find(
     Ok(directories)
 }
 
-/// A destination directory, together with its path components relative to the top.
+/// A destination directory, together with its path components relative to the root of the mirrored tree.
 type Parent = (Vec<Bytes>, Directory);
 
 struct Mover<'a> {
@@ -110,7 +111,7 @@ struct Mover<'a> {
     top: &'a Directory,
     /// Number of components in the source's path.
     depth: usize,
-    /// An instant at which the destination still had the old paths.
+    /// An instant at which the moved entries were still at their old paths in the destination.
     then: Time,
     /// The cached parent directories of the last move, which the next move often shares.
     old_parent: Option<Parent>,
@@ -142,8 +143,8 @@ impl Mover<'_> {
                 {
                     from.rename_to(&from_name, &parent, &name, Replace::File).await?;
                 }
-                // Swap with the existing entry, which may have a move of its own, as in log rotation.
-                // Otherwise the sync removes it.
+                // Swap with the entry that has the target name, because that entry may have a move of its
+                // own, as in log rotation. If it has none, the sync removes it.
                 Some(other) => {
                     from.exchange(&from_name, &parent, &name).await?;
                     self.displaced.insert(other, (from, from_name));
@@ -157,7 +158,8 @@ impl Mover<'_> {
         Ok(())
     }
 
-    /// Splits a source path into its parent's components, relative to the top, and its final name.
+    /// Splits a source path into its parent's components, relative to the root of the mirrored tree, and its
+    /// final name.
     fn split(&self, path: &TreePath) -> (Vec<Bytes>, Bytes) {
         let path = path.to_bytes();
         let names = path.split(|&byte| byte == b'/').filter(|name| !name.is_empty());

@@ -1,5 +1,5 @@
-//! Persistent follower state for a destination. It is stored in a key of that directory
-//! (docs/internals/formats.md), so that any host can continue.
+//! Persistent state of the follower that mirrors into a destination directory. The state is stored in a key
+//! of that directory (docs/internals/formats.md), so that any host can continue mirroring.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -13,9 +13,11 @@ use super::source::SettledSource;
 use crate::path::escape_exactly;
 use crate::{About, ClusterPath, Result};
 
-/// Interval at which a round renews its claim.
+/// Interval at which a sync round renews the record (claim) that attributes changes in the destination to the
+/// follower.
 pub(super) const CLAIMED_EVERY: Duration = Duration::from_secs(10);
-/// Duration of a claim, which is longer than the requests of an interrupted round can stay in flight.
+/// How long after a sync round's claim changes in the destination are attributed to the follower. This is
+/// longer than the requests of an interrupted round can stay in flight.
 const CLAIMED_FOR: Duration = Duration::from_secs(60);
 /// Limit on the stored path, because a key's value is at most 4 KiB.
 const PATH_BYTES_MAX: usize = 1024;
@@ -25,7 +27,7 @@ const PROBLEM_BYTES_MAX: usize = 256;
 pub(super) struct FollowSourceId {
     pub(super) cluster: String,
     pub(super) path: String,
-    /// The `went_back_at` value from the source's cluster map.
+    /// When the source cluster last learned that it had lost changes (`went_back_at` in its cluster map).
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(super) went_back_at_ns: u64,
 }
@@ -40,17 +42,17 @@ pub(super) struct StoredFollowState {
     /// Changes to the destination after this instant were not made by a follower.
     pub(super) own_until_ns: u64,
     complete: Option<CompletedRound>,
-    /// The reason why the last round was incomplete, shown by `status`.
+    /// The reason why the last sync round was incomplete, shown by `status`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(super) problem: String,
 }
 
-/// The last complete round.
+/// The stored record of the follower's last complete sync round.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(super) struct CompletedRound {
     /// The instant of the source that was copied.
     at_ns: u64,
-    /// Start of the round. This and `ended_ns` use the destination's clock.
+    /// Start time of the sync round. This field and `ended_ns` use the destination's clock.
     began_ns: u64,
     ended_ns: u64,
     /// Inode of the source's top directory. `copy` is the destination's.
@@ -69,7 +71,8 @@ impl CompletedRound {
         }
     }
 
-    /// Returns whether a round with these directories can continue from this one.
+    /// Returns whether a new sync round from `source` to the directory `copy` can continue incrementally from
+    /// this round.
     pub(super) fn leads_to(&self, source: &SettledSource, copy: InodeId) -> bool {
         (self.original, self.copy) == (source.top.0, copy.0) && self.at() < source.at
     }
@@ -91,14 +94,14 @@ impl CompletedRound {
     }
 }
 
-/// The state key, as last read or written by the current round.
+/// The key that stores the follower's state, as last read or written by the current sync round.
 pub(super) struct FollowRecord {
     client: Client,
     key: Key,
-    /// The key's number, or 0 if the key does not exist. Every put is conditional on it, so a follower that
-    /// has been superseded changes nothing.
+    /// The key's version number, or 0 if the key does not exist. Every put is conditional on this number, so
+    /// a follower that has been superseded changes nothing.
     number: u64,
-    /// The source of this round.
+    /// Identifies the cluster and path from which this sync round copies.
     pub(super) source: FollowSourceId,
     /// The stored state, or `None` if the key is missing or cannot be parsed.
     pub(super) stored: Option<StoredFollowState>,
@@ -129,12 +132,12 @@ impl FollowRecord {
         self.stored.as_ref()?.complete
     }
 
-    /// Forgets the earlier rounds.
+    /// Forgets the stored state of earlier sync rounds.
     pub(super) fn reset(&mut self) {
         self.stored = None;
     }
 
-    /// Records that changes during the next [`CLAIMED_FOR`] are made by this round.
+    /// Records that changes to the destination during the next [`CLAIMED_FOR`] are made by this sync round.
     pub(super) async fn claim(&mut self) -> Result {
         let own_until_ns = self.client.now().saturating_add(CLAIMED_FOR).0;
         let problem = self.stored.as_ref().map(|stored| stored.problem.clone()).unwrap_or_default();
@@ -158,7 +161,8 @@ impl FollowRecord {
         .await
     }
 
-    /// Records why the round is incomplete, if the directory is already a copy.
+    /// Records why the sync round is incomplete. Does nothing unless the destination already has stored
+    /// follower state.
     pub(super) async fn note_problem(&mut self, problem: &str) -> Result {
         let Some(stored) = self.stored.clone() else { return Ok(()) };
         let problem = problem[..problem.floor_char_boundary(PROBLEM_BYTES_MAX)].to_owned();

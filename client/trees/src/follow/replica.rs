@@ -18,11 +18,12 @@ use crate::{
 /// The key that the active follower holds as a lock.
 pub(super) const HOLDER_KEY: &str = ".follower";
 const MADE_BY: &str = "sync --follow";
-/// Lifetime of the snapshot that preserves the contents replaced by a confirmed round.
+/// Lifetime of the snapshot that preserves the destination's old contents when the user confirms that they
+/// may be replaced.
 const FORMER_STATE_KEPT: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// Returns the destination directory for `from`, and its path with links resolved. Creates the directory,
-/// unless an earlier round has `found` it.
+/// unless an earlier sync round has `found` it.
 pub(super) async fn find(
     client: &Client,
     from: &ClusterPath,
@@ -44,8 +45,8 @@ pub(super) async fn find(
     Ok((behind_links(&client.at(Time::ZERO), &to).await?, directory))
 }
 
-/// Creates the destination directory. It stays private until the first round gives it the source's
-/// attributes.
+/// Creates the destination directory. The directory stays private until the first sync round gives it the
+/// source's attributes.
 async fn make(client: &Client, path: &ClusterPath) -> eggs_client::Result<Directory> {
     let above = path.parent();
     if unless_missing(client.directory(&above).await)?.is_none() {
@@ -66,14 +67,15 @@ pub(super) struct FollowDestination {
 }
 
 impl FollowDestination {
-    /// Acquires the destination. Fails while another follower holds it. A dead follower's key expires.
+    /// Acquires exclusive access to the destination. Fails while another follower holds the lock. The lock
+    /// key of a follower that has died expires.
     pub(super) async fn take(
         trees: &Trees,
         path: ClusterPath,
         directory: Directory,
     ) -> Result<FollowDestination> {
         // Check for permission to remove snapshots, which would otherwise pile up. The probe is harmless,
-        // because no round has the instant zero.
+        // because no sync round names its snapshot after the instant zero.
         if let Err(error) =
             trees.client.remove_snapshot(directory.inode(), &follower_snapshot(Time::ZERO)).await
             && error.refusal() == Some(Refusal::PermissionDenied)
@@ -107,7 +109,7 @@ impl FollowDestination {
         Error::refused(&self.path, format!("the lease on the key {HOLDER_KEY} could not be renewed"))
     }
 
-    /// Returns the reason, if any, why a round might replace data that exists only at the destination.
+    /// Returns the reason, if any, why a sync round might replace data that exists only at the destination.
     pub(super) async fn reason_to_confirm(&self, record: &FollowRecord, now: Time) -> Result<Option<String>> {
         let Some(stored) = &record.stored else {
             let mut listing = self.directory.list(ListOptions { page: 1, ..ListOptions::default() });
@@ -152,7 +154,8 @@ impl FollowDestination {
         }
     }
 
-    /// Takes a snapshot of the contents that a confirmed round is about to replace.
+    /// Takes a snapshot of the destination's contents before a sync round replaces them with the user's
+    /// confirmation.
     pub(super) async fn keep_former_state(&self, now: Time) -> Result {
         let options =
             SnapshotOptions::new().lifetime(Some(FORMER_STATE_KEPT)).made_by(Some(MADE_BY.to_owned()));
@@ -163,7 +166,8 @@ impl FollowDestination {
     /// instant of the source.
     pub(super) async fn keep_state(&self, at: Time) -> Result<(String, bool)> {
         let client = &self.trees.client;
-        // Remove older snapshots first, so that rounds that are killed early do not each leave one behind.
+        // Remove older snapshots first, so that sync rounds that are killed early do not each leave a
+        // snapshot behind.
         if let Some(newest) = self.remove_older_snapshots().await? {
             let census = client.census_after(client.now()).await.about(&self.path)?;
             if census.usage(self.inode()).await.about(&self.path)?.changed_at <= newest.instant {
@@ -175,7 +179,7 @@ impl FollowDestination {
         Ok((made.name, true))
     }
 
-    /// Removes the snapshots of earlier rounds, except locked ones and the newest, which is returned.
+    /// Removes the snapshots of earlier sync rounds, except locked ones and the newest, which is returned.
     pub(super) async fn remove_older_snapshots(&self) -> Result<Option<Snapshot>> {
         let client = &self.trees.client;
         let mut own = client.listed_snapshots().await.about(&self.path)?;

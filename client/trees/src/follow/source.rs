@@ -1,5 +1,5 @@
-//! Chooses the instant of the source that a round copies. As with exports, the round waits while the tree is
-//! partly removed or partly undeleted.
+//! Chooses the instant of the source that a follower's sync round copies. As with exports, the round waits
+//! while the tree is partly removed or partly undeleted.
 
 use std::time::{Duration, Instant};
 
@@ -18,8 +18,8 @@ pub(super) struct SettledSource {
     pub(super) surely_has_files: bool,
 }
 
-/// Waits until the source is stable and returns the instant to copy. `every` is the interval between rounds.
-/// `before` holds the entry counts that the last round copied.
+/// Waits until the source is stable and returns the instant to copy. `every` is the interval between sync
+/// rounds. `before` holds the entry counts of the tree that the last round copied.
 pub(super) async fn settle(
     source: &Client,
     path: &ClusterPath,

@@ -1,5 +1,5 @@
-//! Finds copies in a cluster that no follower keeps up to date. The copies are located through the snapshots
-//! that rounds leave.
+//! Finds mirrored directories in a cluster that no follower keeps up to date. They are located through the
+//! snapshots that sync rounds leave.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,8 +15,8 @@ use super::replica::HOLDER_KEY;
 use crate::Trees;
 use crate::error::unless_missing;
 
-/// Time without a round after which a follower counts as stopped. An idle follower completes a round every
-/// minute, and one that waits for a shrinking source does so within an hour.
+/// Time without a sync round after which a follower counts as stopped. An idle follower completes a round
+/// every minute, and one that waits for a shrinking source does so within an hour.
 const LATE_AFTER: Duration = Duration::from_secs(2 * 3600);
 
 impl Trees {

@@ -54,7 +54,8 @@ struct SmallDownload {
     contents: Bytes,
 }
 
-/// A batch that is being written, with the results of [`SmallDownload::write`].
+/// The task that writes a batch of small files, which yields the result of [`SmallDownload::write`] for each
+/// file.
 type Writing = JoinHandle<Vec<Result<u64>>>;
 
 impl Downloader {
@@ -195,7 +196,7 @@ impl Downloader {
         })
     }
 
-    /// Waits for a batch. Returns true if some of its files were refused.
+    /// Waits until a batch of small files has been written. Returns true if some of the files were refused.
     async fn written(&self, batch: Writing) -> Result<bool> {
         let mut broken = false;
         for file in batch.await.map_err(Error::of_task)? {

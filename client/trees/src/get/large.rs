@@ -25,8 +25,8 @@ use crate::{About, ClusterPath, Error, Event, Restart, Result};
 /// `STATX_MNT_ID`, which may be reused.
 const MOUNT_ID: StatxFlags = StatxFlags::from_bits_retain(0x4000 | 0x1000);
 
-/// Downloads a file so that a later run can resume it. Returns false, without doing anything, if no note can
-/// be written.
+/// Downloads a file so that a later run can resume it. Returns false, without doing anything, if no resume
+/// note (the file that records the transfer's state) can be written.
 pub(crate) async fn fetch_resumable(
     transfer: &Transfer,
     path: &ClusterPath,
@@ -59,8 +59,8 @@ pub(crate) async fn fetch_resumable(
         file: file.inode().0,
         partial: partial.path().into(),
         partial_inode: output.metadata().about(local.display())?.ino(),
-        // Any data written before a reboot has just been verified, so the current boot applies to the whole
-        // file.
+        // Any data written before a reboot has just been verified, so the whole partial file can be recorded
+        // as written during the current boot.
         written: boot_and_mount_id(&output),
     };
     if note.write(&begun).is_err() && is_new {
@@ -190,11 +190,11 @@ pub(crate) fn is_half_filled(directory: &Path) -> bool {
         && matches!(note_about(directory), Some((_, Some(ResumeState::Directory { inode }))) if inode == found.ino())
 }
 
-/// Creates a directory that gets its attributes once it is filled. The returned note lets the next run detect
-/// that this run was interrupted.
+/// Creates a directory that gets its attributes once it is filled. The returned resume note lets the next run
+/// detect that this run was interrupted.
 pub(crate) fn begin_to_fill(directory: &Path) -> Option<Note> {
     let (mut note, _) = note_about(directory)?;
-    // If this fails, entering the directory reports why.
+    // Ignore an error here, because it is reported when the walk enters the directory.
     make_directory(directory).ok()?;
     let inode = directory.symlink_metadata().ok()?.ino();
     note.write(&ResumeState::Directory { inode }).ok()?;

@@ -14,7 +14,8 @@ use std::time::{Duration, SystemTime};
 use super::make_directory;
 use super::partial::{self, PartialFileWriter, author_of};
 
-/// Time after which notes and partial files are removed. The cluster removes unfinished uploads much sooner.
+/// Time after which resume notes and partly downloaded files are removed. The cluster removes unfinished
+/// uploads much sooner.
 pub(crate) const KEPT_FOR: Duration = Duration::from_secs(7 * 24 * 3600);
 /// Time without changes after which a partial file counts as abandoned, if locks cannot reveal its writer.
 const UNCHANGED_FOR: Duration = Duration::from_secs(24 * 3600);
@@ -29,7 +30,7 @@ pub(crate) fn make_or_tidy(directory: &Path) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Removes the partial files that no run will finish.
+/// Removes the partly downloaded files in `directory` that no run will finish.
 pub(crate) fn remove_leftovers(directory: &Path) {
     remove_by(SystemTime::now(), directory, KEPT_FOR);
 }
@@ -65,7 +66,8 @@ fn remove_unlocked(path: &Path, found: &Metadata, unchanged: Duration) {
         // Locking is impossible for a link, another user's file, or a file system without locks.
         Some(Err(TryLockError::Error(_))) | None => unchanged >= UNCHANGED_FOR,
     };
-    // Hold the lock until the file is removed, so that a writer that has just created it picks another name.
+    // Hold the lock until the file is removed, so that a writer that has just created the file picks another
+    // name.
     if is_left {
         let _ = fs::remove_file(path);
     }

@@ -20,9 +20,9 @@ use serde::{Deserialize, Serialize};
 
 use super::leftovers::KEPT_FOR;
 
-/// Read limit, larger than any valid note.
+/// Maximum number of bytes read from a resume note. This is larger than any valid note.
 const NOTE_BYTES_MAX: u64 = 64 << 10;
-/// Maximum number of attempts to open a note that other processes concurrently replace or remove.
+/// Maximum number of attempts to open a resume note that other processes concurrently replace or remove.
 const OPENED_MAX: usize = 8;
 
 /// The saved state of a transfer in progress.
@@ -45,7 +45,7 @@ pub(crate) enum ResumeState {
 pub(crate) struct SourceFingerprint {
     inode: u64,
     size: u64,
-    /// Seconds and nanoseconds.
+    /// The modification time, as seconds and nanoseconds.
     modified: (i64, i64),
     changed: (i64, i64),
     /// Digest of the attributes that the copy gets. Set only for a source in the cluster.
@@ -66,7 +66,8 @@ impl SourceFingerprint {
 
     /// Returns the fingerprint of a file in the cluster. The file's contents never change, but its attributes
     /// can, and an unfinished copy keeps the attributes that it started with. Size and times are 0, so that
-    /// an older `eggsctl` that finds the note matches it to no local file and starts over.
+    /// an older `eggsctl` that reads this fingerprint from a resume note matches it to no local file and
+    /// starts over.
     pub(crate) fn of_copy(
         source: InodeId,
         attributes: NewAttributes,
@@ -84,7 +85,8 @@ impl SourceFingerprint {
     }
 }
 
-/// A note that this process has locked. Dropping it keeps the file, unless that is empty.
+/// A resume note (the file that records a transfer's state) that this process has locked. Dropping this value
+/// leaves the file in place, unless the file is empty.
 #[derive(Debug)]
 pub(crate) struct Note {
     path: PathBuf,
@@ -93,13 +95,13 @@ pub(crate) struct Note {
 }
 
 impl Note {
-    /// Locks the note for a transfer, and returns it with any state that an interrupted run saved there.
-    /// Returns `None` if another process holds the lock or notes cannot be written.
+    /// Locks the resume note for a transfer, and returns it with any state that an interrupted run saved
+    /// there. Returns `None` if another process holds the lock or notes cannot be written.
     pub(crate) fn take(about: &[&[u8]]) -> Option<(Note, Option<ResumeState>)> {
         Note::take_in(&folder()?, about)
     }
 
-    /// Locks the note for a file that is uploaded to `name` in a cluster directory.
+    /// Locks the resume note for a file that is uploaded to `name` in a cluster directory.
     pub(crate) fn take_put(
         cluster: ClusterId,
         directory: InodeId,
@@ -110,7 +112,7 @@ impl Note {
 
     fn take_in(folder: &Path, about: &[&[u8]]) -> Option<(Note, Option<ResumeState>)> {
         let taken = Note::open(folder.join(digest(about)));
-        // The note that was just taken is locked, so this cleanup does not remove it.
+        // The resume note that was just opened is locked, so this cleanup does not remove it.
         static TIDIED: Once = Once::new();
         TIDIED.call_once(|| remove_expired(folder, KEPT_FOR));
         taken
@@ -134,7 +136,7 @@ impl Note {
         None
     }
 
-    /// Replaces the note's contents atomically.
+    /// Replaces the resume note's contents atomically.
     pub(crate) fn write(&mut self, begun: &ResumeState) -> io::Result<()> {
         // Only the process that holds the lock writes to this temporary path.
         let new = self.path.with_extension("new");
@@ -146,12 +148,13 @@ impl Note {
         Ok(())
     }
 
-    /// Refreshes the note's modification time, so that it does not expire while the transfer makes progress.
+    /// Refreshes the resume note's modification time, so that the note does not expire while the transfer
+    /// makes progress.
     pub(crate) fn renew(&self) {
         let _ = self.file.set_modified(SystemTime::now());
     }
 
-    /// Removes the note, once the transfer is complete or abandoned.
+    /// Removes the resume note, once the transfer is complete or abandoned.
     pub(crate) fn remove(mut self) {
         self.stays = false;
     }
@@ -174,8 +177,8 @@ fn digest(parts: &[&[u8]]) -> String {
     digest.finalize().to_hex()[..32].to_owned()
 }
 
-/// Returns the notes directory, creating it if necessary. This is `$XDG_STATE_HOME/eggsfs/transfers`, with
-/// `~/.local/state` as the fallback base.
+/// Returns the directory for resume notes, creating it if necessary. This is
+/// `$XDG_STATE_HOME/eggsfs/transfers`, with `~/.local/state` as the fallback base.
 fn folder() -> Option<PathBuf> {
     let set = |name: &str| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
     let state = set("XDG_STATE_HOME").or_else(|| Some(set("HOME")?.join(".local/state")))?;
@@ -184,7 +187,7 @@ fn folder() -> Option<PathBuf> {
     Some(folder)
 }
 
-/// Removes old notes, and the partial files that they name.
+/// Removes old resume notes, and the partly downloaded files that they refer to.
 fn remove_expired(folder: &Path, kept_for: Duration) {
     for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
         let modified = entry.metadata().and_then(|found| found.modified());

@@ -39,9 +39,10 @@ fn boot_digits() -> Option<&'static str> {
 /// The kind of process that may still be writing a partial file, judging by the file's name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PartialFileWriter {
-    /// A process of the current boot, whose lock is therefore visible here.
+    /// A process started since this host last booted, whose file lock is therefore visible here.
     OfThisBoot,
-    /// A process on another host or from an earlier boot, or one of version 0.1.0, which takes no locks.
+    /// A process on another host or from an earlier boot, or a process of version 0.1.0, which does not lock
+    /// its partial files.
     Other,
     /// Any current or future run that copies the same large file.
     AnyRun,
@@ -106,8 +107,8 @@ impl Partial {
         Partial::create_file(local, true)
     }
 
-    /// Creates a symlink under a temporary name. Links cannot be locked, so other runs leave it alone for a
-    /// day.
+    /// Creates a symlink under a temporary name. Links cannot be locked, so other runs wait a day before they
+    /// remove it as abandoned.
     pub(crate) fn create_link(local: &Path, target: &[u8]) -> io::Result<Partial> {
         let partial = Partial::beside(local, false);
         std::os::unix::fs::symlink(OsStr::from_bytes(target), &partial.path)?;
@@ -168,7 +169,7 @@ impl Partial {
             let is_there = match file.try_lock() {
                 Ok(()) => fs::symlink_metadata(&partial.path).is_ok(),
                 Err(TryLockError::WouldBlock) => false,
-                // The file system has no locks, so no run removes a new file.
+                // The file system has no locks, so no other run removes a newly created file as abandoned.
                 Err(TryLockError::Error(_)) => true,
             };
             if is_there {

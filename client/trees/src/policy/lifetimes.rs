@@ -11,7 +11,8 @@ use super::Line;
 use crate::policy_text::lifetime_text;
 use crate::{Error, Result};
 
-/// The changes to these policies that the user requested.
+/// The changes that the user requested to the policies `versioning`, `noncurrent`, `expire` and
+/// `object-lock`.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct Lifetimes {
     versioning: Option<VersioningChange>,
@@ -48,7 +49,7 @@ impl Lifetimes {
         for (&word, &ns) in &self.set {
             change = change.set(word, Duration::from_nanos(ns));
         }
-        // `noncurrent` keeps nothing without versioning, so turn versioning on.
+        // `noncurrent` has no old versions to retain without versioning, so turn versioning on.
         let lacks_versioning =
             self.set.contains_key(&Lifetime::Noncurrent) && Versioning::of(&policies.effective).is_none();
         let versioning = match self.versioning {
@@ -65,7 +66,8 @@ fn given_twice() -> Error {
     Error::invalid("each policy can be given only once")
 }
 
-/// Returns a line for each of these policies that is set on the directory or above it.
+/// Returns a line for each of the policies `versioning`, `noncurrent`, `expire` and `object-lock` that is set
+/// on the directory or above it.
 pub(super) fn lines(DirectoryPolicies { own, effective }: &DirectoryPolicies) -> Vec<Line> {
     let versioning = Versioning::of(effective).map(|versioning| Line {
         name: "versioning",

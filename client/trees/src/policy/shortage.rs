@@ -13,7 +13,8 @@ use eggs_rules::hardware::{FitRequest, Hardware, LayoutShortage as Lack};
 /// A layout for which there are too few disks or failure domains. It displays as a sentence.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Shortage {
-    /// Whether such files cannot be written. Otherwise they are only less safe.
+    /// Whether files with this layout cannot be written at all. If false, they can be written but are less
+    /// safe.
     pub prevents_writes: bool,
     text: String,
 }
@@ -97,7 +98,8 @@ fn parity_of(rules: &[SpanRule], size: u32) -> Option<u32> {
     (rule.data > 0).then_some(rule.parity)
 }
 
-/// Describes what files with this parity survive, as the end of a sentence about them.
+/// Describes how many drive losses files with this parity survive. The text completes a sentence whose
+/// subject is those files.
 pub fn survival(parity: u32) -> String {
     match parity {
         0 => "have only one copy".to_owned(),
@@ -105,7 +107,8 @@ pub fn survival(parity: u32) -> String {
     }
 }
 
-/// Checks a layout that adapts to the drives, which only needs enough drives for its minimum parity.
+/// Checks for a drive shortage for an automatically chosen (fitted) layout, which only needs enough drives
+/// for its minimum parity.
 fn of_fitted(request: &FitRequest<'_>, disks: &[BlockServiceInfo]) -> Option<Shortage> {
     let Err(Lack::Drives { needed, alive }) = Hardware::new(disks, None).fit(request) else { return None };
     let class = match request.fitting.fit() {

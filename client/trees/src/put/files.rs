@@ -63,8 +63,9 @@ impl Uploader {
         let CopyAttributes { attributes, more } = self.carried(local, xattrs);
         let NewAttributes { mode, uid, gid, .. } = attributes;
         let mut passed_on = Permissions { mode, uid, gid, xattrs: more.xattrs.clone() };
-        // Do not pass on the original's own setgid bit and default ACL, which have already had their effect.
-        // Applying them again would grant access to files that have since been restricted.
+        // Do not let the copied entries inherit the original directory's own setgid bit and default ACL,
+        // which already took effect at the source. Applying them again would grant access to files that have
+        // since been restricted.
         passed_on.xattrs.retain(|xattr| xattr.0 == acl::DEFAULT && !xattrs.contains(xattr));
         passed_on.mode &= self.above.as_ref().map_or(0, |above| above.mode & acl::SETGID);
         match parent.mkdir_with(name, Some(attributes), more).await {

@@ -1,4 +1,4 @@
-//! Walks a tree as the collector would, and counts what is due.
+//! Walks a tree as the garbage collector would, and counts the deleted entries that are due for removal.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,22 +19,23 @@ use crate::{About, ClusterPath, Error, Event, Operation, Result, TreePath, Trees
 /// Time limit for estimating, during a policy change, what the new policies will remove.
 const ESTIMATE_MAX: Duration = Duration::from_secs(5);
 
-/// Summary of what the collector would remove in a tree, and of what only snapshots keep there.
+/// Summary of what the garbage collector would remove in a tree, and of what only snapshots retain there.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Collectable {
-    /// The instant at which the counted entries are due.
+    /// The instant at which the counted entries are due for permanent removal.
     pub at: Time,
-    /// Number of deleted names that are due. `bytes` is the size of the files that are removed with them.
+    /// Number of deleted names that are due for permanent removal. `bytes` is the size of the files that are
+    /// removed with them.
     pub names: u64,
     pub bytes: u64,
-    /// Number of names that only snapshots keep. `pinned_bytes` is the size of their files.
+    /// Number of deleted names that only snapshots retain. `pinned_bytes` is the size of their files.
     pub pinned_names: u64,
     pub pinned_bytes: u64,
-    /// The earliest time at which anything else is removed, given the current policies and snapshots. `None`
-    /// if nothing else ever is.
+    /// The earliest time at which a deleted entry that is not yet due is garbage-collected, given the current
+    /// policies and snapshots. `None` if no such entry ever is.
     pub next: Option<Time>,
-    /// Whether the estimate ran out of time, so that there may be more.
+    /// Whether the estimate ran out of time, so that the counts may be too low.
     pub is_partial: bool,
     /// The minimum time for which the cluster keeps everything after deletion, regardless of policies.
     pub minimum: Duration,
@@ -64,8 +65,9 @@ impl Trees {
 }
 
 /// Asks the janitor to scan the directory soon after a policy change, and estimates what it will remove. The
-/// estimate is for now if `at_once` is set, and otherwise for the time at which all former policies that keep
-/// more have ended. Returns `None` if nothing is removed until all hosts are upgraded.
+/// estimate is for the current instant if `at_once` is set, and otherwise for the time at which all former
+/// policies that retain more history have ended. Returns `None` if garbage collection is disabled because
+/// some host is not upgraded.
 pub(crate) async fn collect_and_estimate(
     run: &OperationRun,
     path: &ClusterPath,
@@ -116,14 +118,15 @@ struct CollectionPreview {
     /// The time limit, which is set only for an estimate.
     deadline: Option<Instant>,
     found: Mutex<Collectable>,
-    /// Directories in which some dead entry is kept.
+    /// Directories in which at least one deleted entry is retained.
     left: Mutex<BTreeSet<InodeId>>,
 }
 
 struct CollectionPreviewDirectory {
     inode: InodeId,
     above: InodeId,
-    /// Set for a deleted directory, which is removed if nothing in it is kept (GC-7).
+    /// The directory's own deleted entry, if it is deleted. Such a directory is removed if nothing in it is
+    /// retained (GC-7).
     death: Option<pb::Entry>,
     lives: bool,
     path: TreePath,
@@ -186,7 +189,8 @@ impl CollectionPreview {
         }
     }
 
-    /// Counts an entry. A deleted directory that is due is counted when it is visited instead.
+    /// Counts a deleted entry according to its retention verdict. A deleted directory that is due for removal
+    /// is instead counted when the walk visits it.
     fn judged(
         &self,
         node: &CollectionPreviewDirectory,

@@ -45,8 +45,8 @@ pub(crate) struct SyncEntryState {
     size: u64,
     pub(crate) mtime: Time,
     /// The coarsest granularity to which the file system may round times. Both mtime and ctime must be
-    /// multiples of it, because programs can set a round mtime anywhere, whereas only the file system sets
-    /// the ctime.
+    /// multiples of it, because programs can set a round mtime on any file system, whereas only the file
+    /// system sets the ctime.
     time_step: i64,
     /// The checksum, which is known only for a file or link in the cluster.
     pub(crate) crc: Option<u32>,
@@ -178,7 +178,7 @@ pub(crate) struct Fingerprints {
     keeps_owners: bool,
     compares_contents: bool,
     mirrored: MirroredXattrs,
-    /// The coarsest step that all times in the directory are multiples of.
+    /// The coarsest granularity of which all timestamps in the directory are multiples.
     time_step: i64,
     /// Whether the directory is in the cluster, which knows the checksums of its files.
     has_crcs: bool,
@@ -228,14 +228,15 @@ impl Fingerprints {
         }
     }
 
-    /// Records which version a name in the cluster points to, for [`Fingerprints::version`].
+    /// Records which file version a name in the cluster points to, for [`Fingerprints::version`].
     pub(crate) fn add_version(&mut self, name: &[u8], state: &SyncEntryState) {
         if state.bytes() > 0 {
             self.versions.insert(self.contents_of(name, state, &SyncMatchKey::Any), state.file.version());
         }
     }
 
-    /// Returns the remembered file that has this name and the size of `source`.
+    /// Returns the version of the destination file that has this name and the size of `source`, if one was
+    /// recorded.
     pub(crate) fn version(&self, name: &[u8], source: &SyncEntryState) -> Option<InodeId> {
         self.versions.get(&self.contents_of(name, source, &SyncMatchKey::Any)).copied()
     }
@@ -250,7 +251,7 @@ impl Fingerprints {
         self.hasher.hash_one((name, state.kind, size, stamp))
     }
 
-    /// Hashes the attributes that must be equal at both ends. A link's mode is ignored.
+    /// Hashes the attributes that must be equal in the source and the destination. A link's mode is ignored.
     fn attributes_of(&self, name: &[u8], state: &SyncEntryState) -> u64 {
         let mode = if self.keeps_owners { state.mode } else { state.mode & 0o1777 };
         let owner = self.keeps_owners.then_some((state.uid, state.gid));
@@ -276,9 +277,10 @@ impl Fingerprints {
         source.rounded(step).into_iter().any(|time| self.has(name, source, &SyncMatchKey::Time(time)))
     }
 
-    /// Returns whether a file with this name and size exists whose contents must be compared. Unless
-    /// checksums were requested, this is the case only if a local file has the source's time in rounded form,
-    /// although its file system does not appear to round that coarsely.
+    /// Returns whether the destination has a file with this name and size whose contents must be compared
+    /// with the source. Unless checksums were requested, this is true only for a local file whose
+    /// modification time is a rounded form of the source's, although its file system does not appear to round
+    /// that coarsely.
     pub(crate) fn may_be_same(&self, name: &[u8], source: &SyncEntryState) -> bool {
         let has_time = |step| self.has_time(name, source, step);
         source.kind.has_contents()
@@ -294,7 +296,8 @@ impl Fingerprints {
         self.has(name, source, &SyncMatchKey::Crc(crc))
     }
 
-    /// Returns whether the name still points to this version. Used by rollbacks.
+    /// Returns whether the name in the destination still points to the same file version as `source`. Used by
+    /// rollbacks.
     pub(crate) fn has_same_file(&self, name: &[u8], source: &SyncEntryState) -> bool {
         self.has(name, source, &SyncMatchKey::File(source.file))
     }
@@ -304,8 +307,8 @@ impl Fingerprints {
     fn has_other_etag(&self, name: &[u8], source: &SyncEntryState) -> bool {
         let has_any = self.has(name, source, &SyncMatchKey::AnyEtag);
         let mut steps = TIME_STEPS.into_iter().chain([self.time_step]);
-        // A local disk may not store ETags. A local destination without one is compared by its time, and a
-        // local source without one is not compared at all.
+        // A local disk may not store ETags. If a local destination lacks an ETag, modification times are
+        // compared instead. If a local source lacks one, the ETag comparison is skipped.
         match source.etag() {
             Some(etag) if has_any => !self.has(name, source, &SyncMatchKey::Etag(etag)),
             Some(_) => self.has_crcs || !steps.any(|step| self.has_time(name, source, step)),
@@ -327,7 +330,8 @@ impl Fingerprints {
             return SyncDifference::Missing;
         }
         let same = same.unwrap_or_else(|| {
-            // Former modification times of directories are unknown.
+            // A directory that is read from history has no modification time, because former times of
+            // directories are unknown.
             let is_unknown = source.is_directory() && source.mtime.is_unset();
             let crc = source.crc.filter(|_| self.has_crcs);
             (is_unknown || self.has_time(name, source, self.time_step))

@@ -1,4 +1,4 @@
-//! Reads and changes the two ends of a sync, whichever of them is in the cluster.
+//! Reads and changes the source and the destination of a sync, whichever of them is in the cluster.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
@@ -30,7 +30,7 @@ use crate::{About, ClusterPath, Error, Removed, Result, xattrs};
 /// Copies entries using the code of `put`, `get` and `copy`.
 pub(crate) struct Copier {
     pub(crate) transfer: Transfer,
-    /// Checks the files of a destination in the cluster.
+    /// Checks whether the files of a destination in the cluster have lost data.
     pub(crate) damage: DamageCheck,
     put: Uploader,
     /// The downloader, whose view is also used to read any source in the cluster.
@@ -279,8 +279,8 @@ impl Copier {
         }
     }
 
-    /// Updates only the attributes. Returns false if that changed nothing, as on disks that do not store
-    /// them.
+    /// Updates only the attributes of the destination's copy of `item`. Returns false if that changed
+    /// nothing, as on disks that do not store the attributes.
     pub(crate) async fn give(&self, to: &WriteEnd, item: &SyncItem) -> Result<bool> {
         match to {
             WriteEnd::Local(path) => {

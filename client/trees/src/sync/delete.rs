@@ -54,8 +54,8 @@ pub(crate) async fn remove(syncer: &Arc<SyncTree>, removals: Vec<SyncRemoval>) -
     Ok(())
 }
 
-/// A visitor that removes a directory, except for excluded entries, entries that a rollback keeps, and the
-/// directories that contain them.
+/// A visitor that removes a directory, except for excluded entries, entries that a rollback must preserve,
+/// and the directories that contain them.
 struct RemoveExcept(Arc<SyncTree>);
 
 struct SyncRemovalDirectory {

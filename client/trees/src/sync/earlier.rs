@@ -1,11 +1,12 @@
-//! Lets a sync between two clusters skip whatever is unchanged at both ends since an earlier sync.
+//! Lets a sync between two clusters skip whatever is unchanged in both the source and the destination since
+//! an earlier sync.
 //!
 //! A destination directory is *known* if the earlier sync left it as the copy of its original. Within a known
-//! directory, a pair of subdirectories with the same name is also known if both have had that name ever
-//! since. This check reads only the totals, not the history.
+//! directory, a pair of source and destination subdirectories with the same name is also known if both have
+//! had that name ever since. This check reads only the directories' totals, not their history.
 //!
-//! Both ends are checked for changes, so anything that an interrupted sync or another program has done to the
-//! destination is compared again.
+//! Both the source and the destination are checked for changes, so anything that an interrupted sync or
+//! another program has done to the destination is compared again.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -17,11 +18,11 @@ use parking_lot::Mutex;
 use crate::transfer::Transfer;
 use crate::transfer::hard_links::LinkedFile;
 
-/// Maximum number of pending hard links that are tracked individually. Beyond this, the whole tree is
-/// searched without checking each one.
+/// Maximum number of deferred hard links that are tracked individually. Once this limit is reached, the whole
+/// tree is searched for the files' other names, without first checking whether each link needs that search.
 const WAITING_LINKS_MAX: usize = 1 << 16;
 
-/// One end of the sync, and the instant after which its changes count.
+/// The source or the destination of a sync, and the instant after which its changes must be compared.
 pub(crate) struct Since {
     pub(crate) census: Census,
     pub(crate) time: Time,
@@ -33,8 +34,8 @@ pub(crate) struct PreviousSync {
     source: Since,
     /// The destination, with the instant at which the earlier sync began.
     destination: Since,
-    /// Maps source directories to their known copies, regardless of their names. Contains the top directory
-    /// and those that were moved at both ends.
+    /// Maps source directories to their known copies, regardless of their names. Contains the root of the
+    /// sync, and the directories that were moved in both the source and the destination.
     copies: HashMap<InodeId, InodeId>,
     pass: Mutex<IncrementalSyncPass>,
     waiting_links: Mutex<HashSet<LinkedFile>>,
@@ -47,17 +48,18 @@ pub(crate) struct PreviousSync {
 pub(crate) enum IncrementalSyncPass {
     /// Visits the changed directories.
     First,
-    /// Visits the whole tree, to find the other names.
+    /// Visits the whole tree, to find the other names of files whose new hard links were deferred.
     Search,
-    /// Visits the changed directories, without deferring any links.
+    /// Visits the changed directories, without deferring any hard links.
     Last,
 }
 
-/// The changes in a known directory.
+/// The changes in a directory since an earlier sync copied it.
 pub(crate) struct KnownDirectoryChanges {
-    /// Whether the directory's names or files have changed at either end, so that it must be listed.
+    /// Whether the directory's names or files have changed in the source or the destination, so that it must
+    /// be listed.
     pub(crate) is_changed: bool,
-    /// The known subdirectories, by name.
+    /// The subdirectories that are still paired with their copies from the earlier sync, by name.
     pub(crate) pairs: BTreeMap<Bytes, KnownDirectoryPair>,
 }
 
@@ -65,7 +67,7 @@ pub(crate) struct KnownDirectoryChanges {
 pub(crate) struct KnownDirectoryPair {
     pub(crate) original: InodeId,
     pub(crate) copy: InodeId,
-    /// Whether anything in or below either directory has changed.
+    /// Whether anything has changed in or below the original directory or its copy.
     pub(crate) has_changes: bool,
 }
 
@@ -84,8 +86,9 @@ impl PreviousSync {
         }
     }
 
-    /// Returns the changes in a known directory, or `None` if the two directories must be compared
-    /// recursively. `paired` is the copy named by the [`KnownDirectoryPair`] of `original`.
+    /// Returns the changes in a directory since the earlier sync copied it, or `None` if `original` and
+    /// `copy` must be compared recursively. `paired` is the copy named by the [`KnownDirectoryPair`] of
+    /// `original`.
     pub(crate) async fn known(
         &self,
         original: InodeId,
@@ -118,7 +121,7 @@ impl PreviousSync {
         true
     }
 
-    /// Ends a pass. Returns whether hard links need another one.
+    /// Ends a pass over the tree. Returns whether deferred hard links need another pass.
     pub(crate) fn next_pass(&self, transfer: &Transfer) -> bool {
         let waiting = self.waiting_links.lock();
         let mut pass = self.pass.lock();

@@ -88,8 +88,8 @@ pub(crate) enum ReadEnd {
 }
 
 impl ReadEnd {
-    /// Fails for a directory above the user's grants. Such a directory lists only the entries that lead to
-    /// the grants, so everything else would appear to be deleted.
+    /// Fails for an ancestor of the directories granted to the user. Such a directory lists only the entries
+    /// that lead to the granted directories, so everything else would appear to be deleted.
     pub(crate) async fn check_whole(&self, client: &Client) -> Result {
         let ReadEnd::Cluster(inode, path) = self else { return Ok(()) };
         if client.reads_all_of(*inode).await.about(path)? {
@@ -170,8 +170,8 @@ pub(crate) async fn source(view: &View, end: &Location) -> Result<(ReadEnd, Sync
     }
 }
 
-/// Fails if a mount leads from one end into the other. Returns the local file system to which the copy is
-/// confined, if any.
+/// Fails if a mount makes the source and the destination overlap. Returns the local file system to which the
+/// copy is confined, if any.
 pub(crate) async fn check_mounts(
     view: &View,
     source: &Location,
@@ -244,7 +244,7 @@ fn make_local(directory: &Path) -> std::io::Result<()> {
 
 /// Returns the directory at `path` and true, or its nearest existing ancestor and false.
 async fn nearest_directory(client: &Client, path: &ClusterPath) -> Result<(InodeId, bool)> {
-    // A link at the end may point to a directory that has yet to be created.
+    // The last component of the path may be a link to a directory that has yet to be created.
     let mut nearest = match behind_links(&client.at(Time::ZERO), path).await {
         Err(error) if !error.is_final() => path.clone(),
         real => real?,
@@ -309,9 +309,9 @@ impl PageReader {
                 let mut not_kept = Vec::new();
                 for entry in page.into_iter().flatten() {
                     let Some(found) = &entry.metadata else {
-                        // In the current view, the entry was simply removed after the listing. In a
-                        // historical view, it did exist, but was later moved and purged, so it must not be
-                        // removed from the destination.
+                        // The listed entry has no metadata. In the current view, it was simply removed after
+                        // the listing. In a historical view, it did exist but was later moved and purged, so
+                        // it must not be removed from the destination.
                         if self.is_past {
                             let reason = "that version is not kept any more";
                             self.run.tolerate(Error::refused(path.join(&entry.name), reason))?;

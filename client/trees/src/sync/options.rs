@@ -37,8 +37,8 @@ options! {
 }
 
 impl SyncOptions {
-    /// The minimum rate. At a lower rate, one span of a large file would take longer than a writer may stay
-    /// idle.
+    /// The minimum rate limit for a sync. At a lower rate, sending one span of a large file would take longer
+    /// than a writer may stay idle.
     pub const BYTES_PER_SECOND_MIN: u64 = 100 << 10;
 
     /// Excludes matching entries from both copying and removal. Each call adds a pattern.
@@ -47,8 +47,8 @@ impl SyncOptions {
         self
     }
 
-    /// Copies matching entries even if they are excluded. Excluded directories are not searched. Each call
-    /// adds a pattern.
+    /// Copies matching entries even if they match an exclusion pattern. Excluded directories are not
+    /// searched. Each call adds a pattern.
     pub fn include(mut self, pattern: SyncPattern) -> SyncOptions {
         self.include.push(pattern);
         self

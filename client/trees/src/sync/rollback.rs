@@ -42,7 +42,7 @@ pub(super) async fn bring_back(
     if there.is_some_and(|there| there == *original || !there.is_directory()) {
         return Ok(());
     }
-    // The user may have no grant for the place where the directory is now.
+    // The user may have no grant for the directory's current location, so ignore a refusal.
     let successor = unless_refused(client.successor_of(*original).await).about(path)?;
     let inode = successor.flatten().unwrap_or(*original);
     if there == Some(inode) {
@@ -58,7 +58,8 @@ pub(super) async fn bring_back(
     }
 }
 
-/// A source directory, or its successor, that is no longer at its path.
+/// A directory that a rollback restores and that is no longer at its old path. This is the source directory
+/// itself, or the successor to which its settings were transferred.
 struct DisplacedDirectory<'a> {
     run: &'a OperationRun,
     options: &'a SyncOptions,
@@ -68,7 +69,7 @@ struct DisplacedDirectory<'a> {
     /// The parent that the directory belongs in.
     parent: &'a Directory,
     path: &'a ClusterPath,
-    /// The depth of `path` below the top of the rollback.
+    /// The depth of `path` below the root of the tree that is rolled back.
     depth: usize,
 }
 
@@ -77,8 +78,8 @@ impl DisplacedDirectory<'_> {
         self.found.parent.is_none_or(InodeId::is_null)
     }
 
-    /// Undeletes the directory without its contents. This is done regardless of its settings, because they
-    /// cannot all be read while it is deleted.
+    /// Undeletes the directory without its contents. This is done whether or not the directory has settings,
+    /// because they cannot all be read while it is deleted.
     async fn undelete(&self) -> Result {
         let undelete = async {
             let death = self.death().await?;
@@ -91,13 +92,14 @@ impl DisplacedDirectory<'_> {
             Ok(true) => Ok(()),
             Ok(false) => self.report(&self.settings().await?, "was deleted elsewhere"),
             Err(error) if error.refusal().is_none() => Err(Error::of(self.path, error)),
-            // The directory is then created or found as in any other sync.
+            // If undeleting is refused, report that. The directory is then created or found as in any other
+            // sync.
             Err(error) => self.report(&self.settings().await?, format!("cannot be undeleted ({error})")),
         }
     }
 
-    /// Returns whether the directory was deleted at this path. If it was deleted elsewhere, it belongs to the
-    /// history of that location. Its parent may have been replaced by `publish`.
+    /// Returns whether the directory was deleted at this path, allowing for a parent that `publish` has since
+    /// replaced. A directory that was deleted elsewhere belongs to the history of that other location.
     async fn died_in_place(&self, death: &Death) -> eggs_client::Result<bool> {
         if death.name != self.path.name().unwrap_or_default() {
             return Ok(false);
@@ -145,8 +147,8 @@ impl DisplacedDirectory<'_> {
         Ok(found.and_then(|found| ClusterPath::parse(&found).ok()))
     }
 
-    /// Returns whether the rollback removes everything at the path `now`. In that case its walk does not
-    /// enter that directory either.
+    /// Returns whether the rollback removes everything at the directory's current path, `now`. In that case
+    /// the rollback's walk does not enter that directory either.
     async fn would_empty(&self, now: &ClusterPath) -> Result<bool> {
         let top_of = |path: &ClusterPath| (0..self.depth).fold(path.clone(), |path, _| path.parent());
         let top = top_of(self.path);
@@ -162,8 +164,8 @@ impl DisplacedDirectory<'_> {
         }
     }
 
-    /// Reports the settings that the directory now at this path lacks. A `publish` may have copied the other
-    /// settings to it.
+    /// Reports the displaced directory's settings that `other`, which now has its path, lacks. A `publish`
+    /// may have copied the remaining settings to `other`.
     async fn report_replaced(&self, other: InodeId) -> Result {
         let mut settings = self.settings().await?;
         if settings.is_empty() {
@@ -176,7 +178,7 @@ impl DisplacedDirectory<'_> {
     }
 
     /// Returns the directory's settings. For a deleted directory, only the quota and the retention can be
-    /// found. `doctor` reports its grants, exports and access keys.
+    /// found, while its grants, exports and access keys are reported by `doctor`.
     async fn settings(&self) -> Result<Vec<Setting>> {
         if !self.is_deleted() {
             let settings = self.run.client().settings_of(self.found.inode).await;

@@ -38,9 +38,10 @@ pub(crate) struct SyncTree {
     pub(crate) has_entries: AtomicBool,
     /// The removals to perform after everything has been copied.
     pub(crate) removals: Mutex<Vec<SyncRemoval>>,
-    /// Whether some files are waiting for the removal of directories with their names, or the reverse.
+    /// Whether some files cannot be copied until directories with the same names are removed, or some
+    /// directories until such files are removed.
     pub(crate) in_the_way: AtomicBool,
-    /// Whether the removals are done, so that any remaining entries stay.
+    /// Whether the removal phase is over, so that no further destination entries will be removed.
     pub(crate) has_removed: AtomicBool,
     /// Set when a quota is full. The walk then copies nothing and only collects the removals.
     pub(crate) is_planning_removals: AtomicBool,
@@ -57,7 +58,7 @@ pub(crate) struct SyncDirectory {
     /// Whether the destination already has the directory with these attributes, and nothing in it has been
     /// changed.
     pub(crate) is_same: bool,
-    /// The copy that an [`PreviousSync`] sync left under this name.
+    /// The directory that the earlier sync ([`PreviousSync`]) left as the copy under this name.
     pub(crate) copy: Option<InodeId>,
 }
 
@@ -94,7 +95,8 @@ impl SyncTree {
         self.device.is_some_and(|device| local::device(directory) != Some(device))
     }
 
-    /// Returns whether the destination keeps its entry with the name of `item`, regardless of the source.
+    /// Returns whether the destination's entry with the name of `item` must be left untouched, whatever the
+    /// source contains.
     pub(crate) fn keeps(&self, to: &WriteEnd, above: &TreePath, item: &SyncItem) -> bool {
         let is_directory = item.state.is_directory();
         self.options.leaves_out(above, &item.name, is_directory)
@@ -237,8 +239,8 @@ impl SyncTree {
                 None
             };
             let mut difference = there.difference(&item.name, &item.state, same);
-            // Check for damage before checking hard links, which would make the damaged file the target of
-            // new links.
+            // Check for damage before checking hard links, because the hard link check would make the damaged
+            // file the target of new links.
             if matches!(difference, SyncDifference::None | SyncDifference::Attributes)
                 && damaged.contains(&item.name)
             {
@@ -342,8 +344,8 @@ impl Visitor for SyncTree {
     type Node = SyncDirectory;
 
     async fn enter(&self, node: &mut SyncDirectory, entered: &mut Entered<SyncDirectory>) -> Result {
-        // Equal attributes do not prove that this is the same directory, unless the walk before the removals
-        // has already visited it.
+        // Equal attributes do not prove that the destination directory is the original one, unless the walk
+        // that preceded the removals has already visited it.
         let was_visited = node.is_same && self.has_removed.load(Relaxed);
         if self.is_rollback && !was_visited && !self.options.dry_run {
             let run = &self.copier.transfer.run;
@@ -354,7 +356,8 @@ impl Visitor for SyncTree {
             .open_destination(&node.to, Some(&node.state).filter(|_| !self.options.dry_run))
             .await?;
         let mut names = HashSet::new();
-        // Exempt the top directory, because the source itself may be a link to its file system.
+        // Exempt the root of the sync from the file system check, because the source path may be a symlink
+        // into the file system that is being copied.
         if node.path.name().is_some() && matches!(&node.from, ReadEnd::Local(path) if self.is_elsewhere(path))
         {
             return Ok(());
@@ -378,7 +381,8 @@ impl Visitor for SyncTree {
                     names.insert(name_hash(&names, &item));
                 }
                 let is_directory = item.state.is_directory();
-                // Skip partial files, which earlier versions used to copy into the cluster.
+                // Skip the temporary files of incomplete downloads (partial files), which earlier versions
+                // used to copy into the cluster.
                 if self.options.leaves_out(&node.path, &item.name, is_directory) || is_partial(&item.name) {
                     continue;
                 }

@@ -10,8 +10,8 @@ pub enum Zone {
     /// No zone was given.
     Local,
     Named(TimeZone),
-    /// An abbreviation, as `date` prints it. Abbreviations such as `CST` and `IST` are ambiguous, so one is
-    /// accepted only if it matches the user's own zone.
+    /// A time zone abbreviation, as `date` prints it. Abbreviations such as `CST` and `IST` are ambiguous, so
+    /// one is accepted only if it matches the user's own zone.
     Abbreviated(String),
 }
 
@@ -58,7 +58,8 @@ impl Zone {
     pub fn timestamp(&self, date: DateTime, local: &TimeZone) -> Result<Timestamp, String> {
         let both = self.or(local).to_ambiguous_timestamp(date);
         let Zone::Abbreviated(name) = self else { return both.compatible().map_err(super::out_of_range) };
-        // When clocks are set back, the abbreviation determines which of the two hours is meant.
+        // When clocks are set back, an hour occurs twice, and the zone abbreviation determines which
+        // occurrence is meant.
         let mut both = [both.earlier(), both.later()].into_iter().flatten();
         both.find(|&at| local.to_offset_info(at).abbreviation() == name).ok_or_else(|| {
             format!("uses {name}, which is not your time zone at that time; write the zone as in +0100 or Europe/Berlin")

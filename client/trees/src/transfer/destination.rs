@@ -66,7 +66,8 @@ pub(crate) async fn find_instead(
     name: &[u8],
     error: ClientError,
 ) -> eggs_client::Result<Directory> {
-    // The directory may be an area, which its users cannot create.
+    // The directory may be the root of an access area (a tree with grants), whose users may open it but not
+    // create it.
     if error.is_outside_grants() {
         return parent.directory(name).await.or(Err(error));
     }

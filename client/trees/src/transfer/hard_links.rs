@@ -24,7 +24,8 @@ use crate::local::write::check_replaceable;
 /// files are not preserved.
 const FILES_MAX: usize = 1 << 20;
 
-/// Device and inode number of a local file, or version and identity of one in the cluster.
+/// Identifies a hard-linked file. Holds the device and inode number of a local file, or the version and the
+/// cross-version identity of a file in the cluster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub(crate) struct HardLinkFileId(u64, u64);
 
@@ -38,7 +39,8 @@ pub(crate) struct LinkedFile {
 }
 
 impl LinkedFile {
-    /// Returns `None` if the file has only one name, as do the other constructors.
+    /// Describes a hard-linked local file. Returns `None` if the file has only one name, as do the other
+    /// constructors.
     pub(crate) fn of_local(file: &std::fs::Metadata) -> Option<LinkedFile> {
         (file.nlink() > 1).then(|| LinkedFile {
             file: HardLinkFileId::of_local(file),
@@ -79,7 +81,7 @@ impl HardLinkFileId {
     }
 }
 
-/// The name of a copy.
+/// The location of a copied file: a local path, or a name in a cluster directory.
 #[derive(Debug)]
 pub(crate) enum CopyName {
     Local(PathBuf),
@@ -87,7 +89,8 @@ pub(crate) enum CopyName {
 }
 
 impl CopyName {
-    /// Copies `name`, because it may be a slice that would keep a whole listing page alive.
+    /// Creates a name in a cluster directory. `name` is copied, because it may be a slice that would keep a
+    /// whole listing page in memory.
     pub(crate) fn in_cluster(directory: &Directory, name: &[u8]) -> CopyName {
         CopyName::Cluster(directory.clone(), Bytes::copy_from_slice(name))
     }
@@ -104,15 +107,16 @@ impl CopyName {
     }
 }
 
-/// The copy to which further names are linked, once there is one.
+/// The first copy of a hard-linked file, to which its further names are linked. `None` until that copy
+/// exists.
 type FirstCopy = tokio::sync::Mutex<Option<(CopyName, HardLinkFileId)>>;
 
 #[derive(Debug, Default)]
 pub(crate) struct HardLinks {
     /// The first copy of each original.
     firsts: Mutex<HashMap<LinkedFile, Arc<FirstCopy>>>,
-    /// Maps each hard-linked file that already existed at the destination to the original whose copy it
-    /// remains.
+    /// Maps each hard-linked file that already existed at the destination to the source file for which it is
+    /// reused as the copy.
     claims: Mutex<HashMap<HardLinkFileId, HardLinkFileId>>,
     /// Whether the local disk has turned out not to support hard links.
     are_unsupported: AtomicBool,
@@ -142,8 +146,8 @@ impl HardLinks {
         match (first, to) {
             (CopyName::Cluster(from, name), CopyName::Cluster(to, new_name)) => {
                 let version = InodeId(file.0);
-                // A file that replaces the copy inherits its identity, so the identity is used only where the
-                // version itself cannot be linked.
+                // A file that replaces the first copy inherits its identity, so link by identity only if the
+                // exact version cannot be linked, which is when it is on another shard than the directory.
                 let identity = if version.shard() == from.inode().shard() { 0 } else { file.1 };
                 from.link_to((name, Some((version, identity))), to, new_name, replace).await.is_ok()
             }
@@ -197,13 +201,13 @@ impl Transfer {
     pub(crate) fn has_met(&self, original: LinkedFile) -> bool {
         let firsts = self.hard_links.firsts.lock();
         let Some(first) = firsts.get(&original) else { return false };
-        // An entry that is empty and unlocked has no name yet, so a caller that proceeded would copy the file
-        // again.
+        // A slot that is empty and unlocked means that the file has no name at the destination yet, so a
+        // caller that proceeded would copy the file again.
         first.try_lock().map_or(true, |name| name.is_some())
     }
 
-    /// Returns whether the hard-linked file `existing` can remain as the copy of `original`. It can be
-    /// claimed for only one original.
+    /// Returns whether the hard-linked destination file `existing` can be reused as the copy of `original`.
+    /// Each destination file can be reused for only one original.
     pub(crate) fn claim(&self, existing: HardLinkFileId, original: HardLinkFileId) -> bool {
         let mut claims = self.hard_links.claims.lock();
         let has_room = claims.len() < FILES_MAX || claims.contains_key(&existing);

@@ -46,8 +46,8 @@ pub(crate) fn owned_by(owner: Option<(u32, u32)>, local: NewAttributes, is_direc
     NewAttributes { mode, uid, gid, ..local }
 }
 
-/// Cached permissions of the destination directories that were empty when the copy entered them. Their new
-/// entries need no lookup.
+/// Cached permissions of the destination directories that were empty when the copy entered them. Creating an
+/// entry in such a directory needs no lookup of an existing one.
 #[derive(Default)]
 pub(crate) struct EmptyDestinationCache(Mutex<BTreeMap<InodeId, Permissions>>);
 
@@ -55,7 +55,8 @@ impl EmptyDestinationCache {
     pub(crate) async fn enter(&self, client: &Client, directory: InodeId) -> Result<()> {
         let mut listing = client.list_inode(directory, ListOptions { page: 1, ..ListOptions::default() });
         let (found, first) = tokio::join!(client.stat_inode(directory), listing.next());
-        // Ignore a listing error, because a user whose grant is further down may not list this directory.
+        // Ignore a listing error, because a user who is granted only a subdirectory may not list this
+        // directory.
         if matches!(first, Ok(None)) {
             self.0.lock().insert(directory, found?.permissions());
         }

@@ -1,7 +1,7 @@
 //! Copies local files or cluster files into the cluster. Large files resume where an interrupted run stopped.
 //!
-//! The cluster keeps an unfinished file for an hour after its writer was last seen. A note
-//! ([`crate::local::notes`]) holds the file's id and cookie, and a fingerprint of its source. If the source
+//! The cluster keeps an unfinished file for an hour after its writer was last seen. A local resume note
+//! ([`crate::local::notes`]) records the file's id and cookie, and a fingerprint of its source. If the source
 //! has changed, the copy starts over.
 
 use std::fmt::Display;
@@ -72,7 +72,8 @@ impl ClusterFileUpload<'_> {
         })
     }
 
-    /// Makes a copy that shares the bytes of its original. This is immediate, so there is nothing to resume.
+    /// Makes a copy that shares the stored data of its original. This is immediate, so there is nothing to
+    /// resume.
     pub(crate) fn borrow<'a>(&'a self, original: &'a FileReader) -> BoxFuture<'a, Result> {
         Box::pin(async move {
             let mut count = self.transfer.progress.counter(0, self.share);

@@ -1,4 +1,4 @@
-//! Locates entries that were moved to other names, whether they are still alive or were deleted there.
+//! Locates entries that were moved to other names, whether they still exist or were deleted there.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,15 +14,15 @@ use crate::{About, Result, TreePath};
 
 #[derive(Debug, Default)]
 pub(super) struct MovedEntryLocations {
-    /// The owning dead entry of each deleted inode.
+    /// For each deleted inode, the deleted directory entry that owns it.
     pub(super) deaths: BTreeMap<InodeId, Death>,
-    /// The current path of each living inode.
+    /// The current path of each inode that still exists.
     pub(super) living: BTreeMap<InodeId, TreePath>,
     /// Number of entries read so far.
     entries: usize,
 }
 
-/// Searches a directory tree for the `wanted` inodes, among living entries and those that died after `since`.
+/// Searches a directory tree for the `wanted` inodes, among current entries and those deleted after `since`.
 /// Reads at most `entries_max` entries.
 pub(super) async fn search(
     run: &OperationRun,
@@ -59,7 +59,8 @@ impl MovedEntrySearch {
         self.wanted.iter().all(is_found) || found.entries >= self.entries_max
     }
 
-    /// Records the wanted inodes in a page. Returns the page's directories, each of which appears only once.
+    /// Records the locations of the wanted inodes found in a listing page. Returns the page's subdirectories,
+    /// each of which appears only once.
     fn take(&self, directory: InodeId, path: &TreePath, page: Vec<Entry>) -> Vec<(InodeId, TreePath)> {
         let mut found = self.found.lock();
         found.entries += page.len();

@@ -29,8 +29,8 @@ use crate::{About, ClusterPath, Error, Event, Hint, Removed, Result, TreePath};
 
 /// Maximum number of names in one request.
 const NAMES_AT_ONCE: usize = 256;
-/// Maximum number of subdirectories of one directory that are restored concurrently. Each takes a coordinator
-/// transaction, which syncs logs four times in a row. Concurrent transactions share those syncs.
+/// Maximum number of subdirectories of one directory that are restored concurrently. Each needs a coordinator
+/// transaction, which syncs logs to disk four times in a row. Concurrent transactions share those syncs.
 const DIRECTORIES_AT_ONCE: usize = 32;
 /// Maximum number of entries read when searching the whole cluster for entries that were moved out of the
 /// tree. Reading this many takes a few seconds.
@@ -41,7 +41,7 @@ pub(super) struct UndeleteTree {
     pub(super) contents: Contents,
     /// Whether to delete existing entries whose names are needed.
     pub(super) replace: bool,
-    /// Copies back entries that now live elsewhere. If `None`, they are only reported.
+    /// Copies back entries that have been moved elsewhere. If `None`, they are only reported.
     pub(super) copier: Option<Arc<CopyTree>>,
     pub(super) dry_run: bool,
     pub(super) done: Mutex<Undeleted>,
@@ -74,14 +74,14 @@ impl UndeleteTarget {
         }
     }
 
-    /// Returns the former location of an entry that died in this directory.
+    /// Returns the former location of an entry that was deleted from this directory.
     fn below(&self, death: &Death) -> UndeleteTarget {
         UndeleteTarget { directory: self.inode, inode: death.target, path: self.path.join(&death.name) }
     }
 }
 
 impl UndeleteTree {
-    /// Restores the former contents of a living directory, recursively.
+    /// Restores the former contents of an existing directory, recursively.
     pub(super) async fn all(self: &Arc<Self>, root: UndeleteTarget) -> Result {
         let top = (root.inode, root.path.clone());
         let mut directories = vec![root];
@@ -100,8 +100,8 @@ impl UndeleteTree {
             let died = |node: &UndeleteTarget| {
                 here.deaths.contains_key(&node.inode) || elsewhere.deaths.contains_key(&node.inode)
             };
-            // Restoring the dead entries may replace the inodes that the others refer to, so in that case the
-            // others are searched for again.
+            // If `replace` is set, restoring the deleted entries may displace the inodes of the entries that
+            // were only moved, so the moved entries are searched for again afterwards.
             let (dead, others): (Vec<_>, Vec<_>) = moved.into_iter().partition(died);
             let (now, later) = if self.replace && !dead.is_empty() {
                 (dead, others)
@@ -116,8 +116,8 @@ impl UndeleteTree {
                     None => {
                         let lives = here.living.get(&node.inode);
                         let named = self.elsewhere(&node, lives.or(elsewhere.living.get(&node.inode))).await;
-                        // If the entry lives in this tree, restore its contents at its current location. A
-                        // copy already has them.
+                        // If the moved entry is still in this tree, restore its contents at its current
+                        // location. If it was copied back instead, the copy already has those contents.
                         let lives = lives.filter(|_| self.copier.is_none());
                         named.map(|()| lives.map(|path| UndeleteTarget { path: path.clone(), ..node }))
                     }
@@ -134,7 +134,7 @@ impl UndeleteTree {
         if broken { Err(Error::incomplete()) } else { Ok(()) }
     }
 
-    /// Restores one dead entry under its former name. Returns the inode that now has that name.
+    /// Restores one deleted entry under its former name. Returns the inode that now has that name.
     pub(super) async fn one(&self, death: &Death, node: &UndeleteTarget) -> Result<InodeId> {
         if self.is_version_elsewhere(death, node).await? {
             return Box::pin(self.copy_version(node)).await;
@@ -174,8 +174,8 @@ impl UndeleteTree {
         }
     }
 
-    /// Restores a deleted file as a copy, so that the original stays a version of its own key. Returns the
-    /// copy.
+    /// Restores a deleted file as a copy, so that the original remains a version of its own S3 object key.
+    /// Returns the copy's inode.
     async fn copy_version(&self, node: &UndeleteTarget) -> Result<InodeId> {
         let client = self.run.client();
         let metadata = client.stat_inode(node.inode).await.about(&node.path)?;
@@ -195,8 +195,8 @@ impl UndeleteTree {
         Ok(copy)
     }
 
-    /// Frees the name for a copy, but only if a directory has it. A file stays until the copy replaces it, so
-    /// that a failed copy deletes nothing.
+    /// Removes the existing entry whose name a copy needs, but only if that entry is a directory. An existing
+    /// file stays until the copy replaces it, so that a failed copy deletes nothing.
     async fn make_way_for_copy(&self, node: &UndeleteTarget) -> Result {
         let directory = self.run.client().names_in(node.directory, "").about(&node.path)?;
         let there = directory.lookup(node.name()).await.about(&node.path)?;
@@ -237,7 +237,7 @@ impl UndeleteTree {
                 reason: "file exists".to_owned(),
                 path: node.path.to_string(),
             }),
-            // "Not found" is fine, because a deleted directory has no living entries.
+            // "Not found" means that the name is free, because a deleted directory has no current entries.
             Err(error) if !error.is_not_found() => Err(error),
             _ => Ok(()),
         }
@@ -250,12 +250,14 @@ impl UndeleteTree {
         let there = unless_missing(there).about(&node.path)?;
         let Some(there) = there.filter(|there| there.inode.is_directory()) else { return Ok(()) };
         let would_end = |setting: &Setting| match setting {
-            // A tree that `publish` has replaced still has its own quota and policies.
+            // When the tree being restored is one that `publish` replaced, it still has its own quota and
+            // policies, so these are not lost.
             Setting::Quota | Setting::Policies => !there.metadata.replaces(node.inode),
             Setting::Grants | Setting::Export | Setting::AccessKeyRoot | Setting::Keys => true,
-            // Snapshots and mounts are also found by path.
+            // Snapshots and mounts are not lost, because they are also found by path.
             Setting::Snapshots | Setting::Mount => false,
-            // Any reader can create a share link, so it must not block a writer.
+            // Any reader can create a share link, so a share link must not stop a writer from replacing the
+            // directory.
             Setting::ShareLinks => false,
         };
         let settings = client.settings_in_tree(there.inode).await.about(&node.path)?;
@@ -282,7 +284,8 @@ impl UndeleteTree {
         }
     }
 
-    /// Handles an entry that lives under another name, and stays there.
+    /// Handles an entry to be restored that was moved to another name and still exists there. The entry is
+    /// not moved back.
     pub(super) async fn elsewhere(&self, node: &UndeleteTarget, lives: Option<&TreePath>) -> Result {
         let metadata = unless_missing(self.run.client().stat_inode(node.inode).await).about(&node.path)?;
         let metadata =
@@ -296,7 +299,8 @@ impl UndeleteTree {
             return self.run.report(Event::StaysElsewhere { path: &node.path, inode: node.inode, now });
         };
         let into = self.run.client().directory_inode(node.directory).await.about(&node.path)?;
-        // The copier replaces files by files only.
+        // The copier can only replace a file with a file, so remove the existing entry first if either is a
+        // directory.
         let there = into.lookup(node.name()).await.ok().map(|there| there.inode);
         if there.is_some_and(|there| there.is_directory() || node.inode.is_directory()) {
             if !self.replace {
@@ -313,7 +317,7 @@ impl UndeleteTree {
         self.run.report(Event::Undeleted { path: &node.path, inode: node.inode })
     }
 
-    /// Restores the dead entries of a directory. Files are batched into requests, and directories are
+    /// Restores the deleted entries of a directory. Files are batched into requests, and directories are
     /// restored concurrently.
     async fn many(
         &self,
@@ -385,8 +389,9 @@ impl UndeleteTree {
         }
     }
 
-    /// Reports an error if history lacks some of the names to restore, which are those that the directory had
-    /// at the instant, or that the removal deleted. The remaining names are still restored.
+    /// Reports an error if history lacks some of the names to restore: those that the directory had at the
+    /// requested instant, or those that the recursive removal deleted. The remaining names are still
+    /// restored.
     async fn check_whole(&self, node: &UndeleteTarget, entered: &mut Entered<UndeleteTarget>) -> Result {
         let client = self.run.client();
         let checked = match self.contents {
@@ -419,8 +424,8 @@ impl UndeleteTree {
         self.note(Error::of(&node.path, error).reworded(|reason| format!("{reason}{rest}")))
     }
 
-    /// Queues the directories that existed at `at` and still exist, or that were restored. Returns the
-    /// entries of `moved` that still have other names.
+    /// Queues the subdirectories that existed at `at` and still exist, or that were restored. Returns the
+    /// entries of `moved` that are not back under their former names.
     async fn living(
         &self,
         node: &UndeleteTarget,
@@ -435,7 +440,7 @@ impl UndeleteTree {
             let page = match listing.next_page().await {
                 Ok(Some(page)) => page,
                 Ok(None) => break,
-                // In a dry run the directory is still deleted, so it has no living entries.
+                // In a dry run the directory is still deleted, so it has no current entries.
                 Err(error) if error.is_not_found() && self.dry_run => break,
                 Err(error) => return Err(Error::of(&node.path, error)),
             };
@@ -495,7 +500,7 @@ impl Visitor for UndeleteTree {
     }
 }
 
-/// Selects the dead entry to restore for each name in a listing of dead entries.
+/// Selects the entry to restore for each name in a listing of deleted entries.
 struct DeathFinder {
     directory: InodeId,
     contents: Contents,
@@ -503,13 +508,13 @@ struct DeathFinder {
 }
 
 impl DeathFinder {
-    /// Processes the next entry. When the name changes, returns the dead entry selected for the previous
-    /// name.
+    /// Processes the next listed entry. When the name changes, returns the deleted entry selected for the
+    /// previous name.
     fn next(&mut self, entry: &Entry) -> Option<Death> {
         let before = self.found.take_if(|found| found.name != entry.name);
         let death = Death::of(self.directory, entry)?;
-        // A name's dead entries are listed in order. This detects an inode that returned to its name and then
-        // died again.
+        // A name's former entries are listed in order. Detect an inode that was moved away, returned to its
+        // name, and was then deleted.
         let again =
             |found: &Death| !found.owned && death.owned && leads_to(entry).any(|inode| inode == found.target);
         let is_it = match self.contents {

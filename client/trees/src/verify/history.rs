@@ -1,5 +1,5 @@
 //! Finds the files that exist only in history: deleted files and earlier versions, including those in deleted
-//! directories and in anchors.
+//! directories and in the hidden directories (anchors) of hard-linked files.
 
 use std::sync::Arc;
 
@@ -16,12 +16,13 @@ use crate::{About, ClusterPath, Error, Hint, Result, TreePath};
 /// Maximum number of versions of a named path that are held in memory.
 const VERSIONS_AT_ONCE: usize = 256;
 
-/// A directory, or the anchor of a file with hard links.
+/// A directory whose history is verified. This may be the hidden directory (anchor) of a hard-linked file.
 pub(super) struct VerifyHistoryNode {
     inode: InodeId,
-    /// The directory's path or, for an anchor, the first name by which it was found.
+    /// The directory's path. For the hidden directory (anchor) of a hard-linked file, this is the first name
+    /// under which the file was found.
     path: TreePath,
-    /// Whether this is an existing directory, whose living entries may lead to more history.
+    /// Whether this directory still exists, so that its current entries may lead to more history.
     lives: bool,
 }
 
@@ -32,8 +33,8 @@ impl VerifyTree {
         walk::visit(self.clone(), roots, &self.run).await
     }
 
-    /// Verifies the files that have had the name of `path`, and returns the directories and anchors that the
-    /// name has pointed to.
+    /// Verifies the files that have had the name of `path`. Returns the directories that the name has pointed
+    /// to, including the hidden directories (anchors) of hard-linked files.
     async fn roots(&self, path: &ClusterPath) -> Result<Vec<VerifyHistoryNode>> {
         let view = self.run.client().at(Time::ZERO);
         let mut roots = Entered::new();
@@ -60,7 +61,8 @@ impl VerifyTree {
         Ok(roots.children)
     }
 
-    /// Returns whether anything was deleted or replaced under this name.
+    /// Verifies the former versions of a name. Returns whether anything was deleted or replaced under that
+    /// name.
     async fn versions(&self, path: &ClusterPath, entered: &mut Entered<VerifyHistoryNode>) -> Result<bool> {
         let mut listing = self.run.client().list_deaths(path.as_bytes(), Time::ZERO).await.about(path)?;
         let mut deaths = Vec::new();
@@ -76,8 +78,8 @@ impl VerifyTree {
         Ok(has_versions)
     }
 
-    /// Returns the directory or anchor that holds more history of `found`. An anchor is returned only for the
-    /// first of its names.
+    /// Returns the directory that holds more history of `found`: `found` itself, or the hidden directory
+    /// (anchor) of a hard-linked file. An anchor is returned only for the first of the file's names.
     fn node(&self, found: &Metadata, path: TreePath) -> Option<VerifyHistoryNode> {
         if found.is_directory() {
             return Some(VerifyHistoryNode { inode: found.inode, path, lives: true });
@@ -86,8 +88,9 @@ impl VerifyTree {
         self.anchors.lock().insert(inode).then_some(VerifyHistoryNode { inode, path, lives: false })
     }
 
-    /// Verifies the files among dead entries, and queues the directories and anchors. Entries that do not own
-    /// their target are skipped, because it was moved elsewhere.
+    /// Verifies the files among deleted entries, and queues the directories and the hidden directories
+    /// (anchors) of hard-linked files. Entries that do not own their target are skipped, because the target
+    /// was moved elsewhere.
     async fn deaths(
         &self,
         mut deaths: Vec<(TreePath, Death)>,
@@ -160,7 +163,8 @@ impl Visitor for VerifyTree {
         let path = |death: &Death| if is_anchor { node.path.clone() } else { node.path.join(&death.name) };
         let mut dead = client.list_inode(node.inode, ListOptions { dead: true, ..ListOptions::default() });
         while let Some(page) = self.next_page(node, &mut dead, entered).await? {
-            // Skip links in an anchor, because they are about to be given a name.
+            // Skip hard links in a hard-linked file's hidden directory (anchor), because they are about to be
+            // given a name.
             let entries = page.iter().filter(|entry| !(is_anchor && entry.target.is_link()));
             let deaths = entries.filter_map(|entry| Death::of(node.inode, entry));
             self.deaths(deaths.map(|death| (path(&death), death)).collect(), entered).await?;

@@ -25,7 +25,7 @@ const IN_USE: &str = "another watch is using this cursor file";
 pub(super) struct WatchCursor {
     /// All changes up to this instant are committed.
     pub(super) at: Time,
-    /// The end of the batch that has been returned but not yet committed.
+    /// The end time of the batch of changes that has been returned but not yet committed.
     pub(super) next: Option<Time>,
 }
 

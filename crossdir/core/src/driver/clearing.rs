@@ -1,5 +1,5 @@
-//! Handles directory moves from the point where they have read their ancestors until the log lets them
-//! continue (XD-8).
+//! Handles a directory move from the point where it has read its new parent's ancestors until the log records
+//! that it may proceed (XD-8).
 
 use eggs_proto::{Time, TransactionId, pb};
 
@@ -7,8 +7,8 @@ use super::{Driver, DriverTimer, Output, RECORD_TIMEOUT, RunningTransaction, Tra
 use crate::moves::{MoveClaim, MoveDecision};
 
 impl Driver {
-    /// Handles a move that has read its ancestors. If `reply` is set, the move is impossible, and it read
-    /// only as far as was needed to find that out.
+    /// Handles a directory move that has read its new parent's ancestors. If `reply` is set, the move is
+    /// impossible, and it read only as many ancestors as were needed to find that out.
     pub(super) fn clear(
         &mut self,
         transaction: TransactionId,
@@ -27,8 +27,8 @@ impl Driver {
                 running.phase = TransactionPhase::Clearing { proposed_at: None };
                 self.to_clear.push(transaction);
             }
-            // No shard remembers the reason for this refusal. If the caller were answered or the locks were
-            // released now, the move could end differently after a crash.
+            // Record the refusal in the log first, because no shard remembers its reason. If the caller were
+            // answered or the locks were released now, the move could end differently after a crash.
             (MoveDecision::Clear, Some(reply)) => {
                 running.recorded_answer = Some(reply);
                 running.phase = TransactionPhase::Over { proposed_at: None };
@@ -44,7 +44,8 @@ impl Driver {
         }
     }
 
-    /// Proposes one log entry for all moves that became clear during this step of the driver.
+    /// Proposes one log entry that permits all directory moves that passed the loop check during this step of
+    /// the driver.
     pub(super) fn propose_clear(&mut self, now: Time, out: &mut Vec<Output>) {
         let mut transactions = Vec::with_capacity(self.to_clear.len());
         for transaction in std::mem::take(&mut self.to_clear) {
@@ -60,7 +61,7 @@ impl Driver {
         }
     }
 
-    /// Proposes the clearance of a move again if its latest proposal has timed out.
+    /// Proposes again the log entry that lets a directory move proceed, if the latest proposal has timed out.
     pub(super) fn clear_again(&mut self, transaction: TransactionId, at: Time) {
         if let Some(running) = self.running.get_mut(&transaction)
             && running.clear_timer() == Some(at)
@@ -70,11 +71,11 @@ impl Driver {
         }
     }
 
-    /// Continues the moves that the log has cleared.
+    /// Continues the directory moves whose permission to proceed the log has recorded.
     pub(super) fn cleared(&mut self, cleared: &[TransactionId], now: Time, out: &mut Vec<Output>) {
         for &transaction in cleared {
             let Some(running) = self.running.get_mut(&transaction) else { continue };
-            // The move was cleared twice and is already running.
+            // The log recorded the permission for this move twice, and the move is already running.
             let Some(at) = running.clear_timer() else { continue };
             let Some(request) = running.steps.clear() else { continue };
             running.cleared = true;
@@ -83,7 +84,7 @@ impl Driver {
         }
     }
 
-    /// Lets the moves that waited for this one read their ancestors again.
+    /// Ends a directory move, and lets the moves that waited for it read their new parents' ancestors again.
     pub(super) fn move_over(&mut self, transaction: TransactionId, now: Time, out: &mut Vec<Output>) {
         for waiting in self.moves.over(transaction) {
             let Some(running) = self.running.get_mut(&waiting) else { continue };
@@ -94,7 +95,7 @@ impl Driver {
 }
 
 impl RunningTransaction {
-    /// Returns when the current clearance proposal times out.
+    /// Returns when the pending log proposal that lets this directory move proceed times out.
     fn clear_timer(&self) -> Option<Time> {
         match self.phase {
             TransactionPhase::Clearing { proposed_at: Some(proposed_at) } => {

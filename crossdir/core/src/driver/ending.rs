@@ -1,5 +1,5 @@
-//! The final stages of a transaction: its end is recorded, the shards forget it, and it is retired. All of
-//! this happens in batches, and no caller waits for it.
+//! The final stages of a transaction: the log records its completion, the shards forget it, and its row is
+//! deleted (retired). All of this happens in batches, and no caller waits for it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -14,13 +14,13 @@ use crate::transaction::StepOutcome;
 
 /// Maximum number of transactions in one `ForgetTransactions`.
 pub const FORGET_BATCH: usize = 256;
-/// How long the first transaction in a shard's forget batch waits for others. The delay can be long because
-/// no caller waits for it, and with many shards a batch fills only slowly.
+/// How long the first transaction that a shard should forget waits for others to join its batch. The delay
+/// can be long because no caller waits for it, and with many shards a batch fills only slowly.
 pub const FORGET_DELAY: Duration = Duration::from_millis(1000);
 /// The longest time that a message is assumed to be delayed. After this time a finished transaction may be
-/// forgotten even though an older one is stuck (XD-10). The shell's request deadlines are far shorter. Only
-/// transactions newer than a stuck one depend on this assumption, because a shard refuses every step below
-/// the floor, however late it arrives.
+/// forgotten even though an older one is stuck (XD-10). The I/O layer's request deadlines are far shorter.
+/// Only transactions newer than a stuck one depend on this assumption, because a shard refuses every step of
+/// a transaction older than the oldest unfinished one (the floor), however late the step arrives.
 pub const LATE_MAX: Duration = Duration::from_secs(60);
 
 /// A finished transaction.
@@ -32,7 +32,7 @@ pub(super) struct EndedTransaction {
     /// The shards that may still remember the transaction.
     shards: BTreeSet<ShardId>,
     forget_queued: bool,
-    /// When the transaction's retirement was last proposed.
+    /// When the deletion of the transaction's row (its retirement) was last proposed to the log.
     proposed_at: Option<Time>,
 }
 
@@ -51,7 +51,7 @@ pub(super) struct Forgetting {
 #[derive(Debug, Default)]
 struct Batches {
     waiting: BTreeSet<TransactionId>,
-    /// The unanswered request to this shard. There is at most one.
+    /// The unanswered request that tells this shard to forget transactions. There is at most one.
     flight: Option<InFlightForget>,
     timer: Option<Time>,
 }
@@ -133,7 +133,7 @@ impl Driver {
         }
     }
 
-    /// Proposes the end of a transaction again if its latest proposal has timed out.
+    /// Proposes the completion of a transaction to the log again, if the latest proposal has timed out.
     pub(super) fn finish_again(
         &mut self,
         transaction: TransactionId,
@@ -151,10 +151,10 @@ impl Driver {
         }
     }
 
-    /// Handles the ends that the log has recorded.
+    /// Handles the transactions whose completion the log has recorded.
     pub(super) fn finished(&mut self, finished: &[TransactionId], now: Time, out: &mut Vec<Output>) {
         for &transaction in finished {
-            // The end was proposed by another driver, or it was recorded twice.
+            // Skip a transaction whose completion was proposed by another driver, or was recorded twice.
             let over =
                 |running: &super::RunningTransaction| matches!(running.phase, TransactionPhase::Over { .. });
             if !self.running.get(&transaction).is_some_and(over) {
@@ -253,8 +253,8 @@ impl Driver {
         self.timers.insert((at, DriverTimer::Forget(shard)));
     }
 
-    /// Sends the next batch, or the last one again. The timer runs for the delay of a batch, for the pause
-    /// before a repetition, and for the timeout of a request.
+    /// Sends a shard the next batch of transactions to forget, or resends the last batch. One timer serves
+    /// for the batching delay, the pause before a retry, and the request timeout.
     pub(super) fn forget_timer(&mut self, shard: ShardId, now: Time, out: &mut Vec<Output>) {
         if let Some(batches) = self.forgetting.shards.get_mut(&shard) {
             batches.timer = None;
@@ -302,8 +302,8 @@ impl Driver {
         self.set_forget_timer(shard, now.saturating_add(STEP_TIMEOUT));
     }
 
-    /// Handles a shard's answer. A request that was refused is sent again: only an acknowledgement counts
-    /// (XD-4).
+    /// Handles a shard's answer to a request to forget transactions. A refused request is sent again, because
+    /// only an acknowledgement counts (XD-4).
     pub(super) fn on_forgotten(
         &mut self,
         shard: ShardId,

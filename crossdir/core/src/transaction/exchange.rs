@@ -4,22 +4,22 @@
 //! | step | shard | undo |
 //! |---|---|---|
 //! | 1. for directories: Stat from each new parent up to the root, to check that neither target is an ancestor | each ancestor's | |
-//! | 1. if one is: Stat that new parent again. If it is gone, there was no loop | new parent's | |
-//! | 2. LockEdge name → target (checks that it exists, and keeps it) | directory's | 4. |
+//! | 1. if a target is an ancestor: Stat that new parent again. If it is gone, there was no loop | new parent's | |
+//! | 2. LockEdge name → target (checks that the entry exists, and keeps it unchanged) | directory's | 4. |
 //! | 3. ExchangeEdge other name: other target → target; this is the deciding step | other directory's | |
 //! | 4. if 3 was refused: UnlockEdge name | directory's | |
 //! | 4. else, for directories: SetOwners | targets' | |
 //! | 5. SettleEdge name: target → other target, with the time of 3 | directory's | |
 //!
-//! Locks: both edges exclusive, both parents and the exchanged directories shared.
+//! Locks: both directory entries (edges) exclusive, both parents and the exchanged directories shared.
 //!
 //! The exchange takes effect at the time of step 3. Step 5 records that time for the locked name too, and a
 //! reader that finds the name locked before then asks the coordinator. At any time, therefore, each inode has
 //! one name and each name points to one inode. A successful exchange is answered before step 5, like a move
 //! ([`super::move_inode`]). A refused one is answered after the name is unlocked.
 //!
-//! An exchange of directories is cleared between steps 1 and 2, like a directory move
-//! ([`super::move_inode`]), because it amounts to two simultaneous moves ([`crate::moves`]).
+//! Between steps 1 and 2, an exchange of directories waits for permission to proceed (is cleared), like a
+//! directory move ([`super::move_inode`]), because it amounts to two simultaneous moves ([`crate::moves`]).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -49,14 +49,16 @@ enum ExchangeState {
     LookingAgain(Vec<InodeId>, InodeId, pb::CrossdirReply),
     Locking,
     Exchanging,
-    /// When the exchange happened, and the requests that are still to be sent.
+    /// Updating the parents of the exchanged directories. Holds the time of the exchange, and the requests
+    /// that are still to be sent.
     SettingOwners(Time, VecDeque<StepRequest>),
-    /// The answer, and when the exchange happened.
+    /// Pointing the locked name to its new target. Holds the caller's answer and the time of the exchange.
     Settling(pb::CrossdirReply, Time),
     Unlocking(pb::CrossdirReply),
 }
 
-/// The state of reading ancestors.
+/// The state of a walk from a new parent up to the root, which checks that an exchange creates no directory
+/// loop.
 #[derive(Debug, Default)]
 struct AncestorWalk {
     read: Vec<InodeId>,
@@ -66,7 +68,7 @@ struct AncestorWalk {
     at: InodeId,
     /// The number of levels between the new parent and `at`.
     height: usize,
-    /// The other new parent, if it is still to be read.
+    /// The exchange's other new parent, if its ancestors are still to be read.
     then: Option<InodeId>,
 }
 
@@ -96,8 +98,8 @@ impl ExchangeTransaction {
         MoveClaim { targets: self.owned(), ancestors }
     }
 
-    /// Continues with the owner of the directory just read, then with the other new parent, and then ends the
-    /// check.
+    /// Advances the loop check: reads the parent (owner) of the directory just read, then the ancestors of
+    /// the other new parent, and then ends the check.
     fn climb(&mut self, mut check: AncestorWalk, owner: Option<InodeId>) -> NextAction {
         let at = check.at;
         let root = InodeId::ROOT;
@@ -162,8 +164,8 @@ impl ExchangeTransaction {
         StepRequest::Write(self.other_directory().shard(), Op::ExchangeEdge(step))
     }
 
-    /// Builds one request per shard, because a shard treats a second step of the same kind as a retry of the
-    /// first.
+    /// Builds the requests that set the new parents of the exchanged directories. There is one request per
+    /// shard, because a shard treats a second step of the same kind as a retry of the first.
     fn set_owners(&self) -> VecDeque<StepRequest> {
         let mut shards: BTreeMap<ShardId, Vec<pb::DirectoryOwner>> = BTreeMap::new();
         for (directory, owner) in self.moved_directories() {
@@ -193,7 +195,8 @@ impl ExchangeTransaction {
         StepRequest::Write(self.directory().shard(), Op::SettleEdge(step))
     }
 
-    /// Sets the remaining owners, then answers and changes the locked name.
+    /// Sets the new parents (owners) of the remaining exchanged directories. Then answers the caller and
+    /// points the locked name to its new target.
     fn go_on(&mut self, at: Time, mut owners: VecDeque<StepRequest>) -> NextAction {
         if let Some(next) = owners.pop_front() {
             self.state = ExchangeState::SettingOwners(at, owners);
@@ -298,7 +301,8 @@ impl TransactionSteps for ExchangeTransaction {
                 let rest = std::mem::take(rest);
                 self.go_on(at, rest)
             }
-            // Continue anyway, so that each name points to one inode. fsck will find the wrong owner.
+            // Setting a directory's parent (owner) failed. Continue anyway, so that each name points to one
+            // inode. fsck will find the wrong parent.
             (&mut ExchangeState::SettingOwners(at, _), outcome) => {
                 let answer = impossible(self.transaction, self.step(), &outcome);
                 self.answer_then_settle(answer, at)

@@ -2,17 +2,17 @@
 //!
 //! | step | shard | undo |
 //! |---|---|---|
-//! | 1. CreateDirectory (owner: the parent; it is invisible) | chosen | 3. |
-//! | 2. LinkEdge parent/name → directory; this decides | parent's | |
+//! | 1. CreateDirectory (owned by the parent, but still invisible) | chosen | 3. |
+//! | 2. LinkEdge parent/name → directory; this is the deciding step | parent's | |
 //! | 3. only if 2 was refused: DiscardDirectory | chosen | |
 //!
-//! Locks: the edge exclusive, the parent shared. If step 2 is refused, the caller is answered before step 3:
-//! the left-over directory has no name, and no client knows its id.
+//! Locks: the directory entry (edge) exclusive, the parent shared. If step 2 is refused, the caller is
+//! answered before step 3, because the left-over directory has no name and no client knows its id.
 //!
-//! Several directories, each in the one before (`mkdir -p`), take the same steps with CreateDirectories and
-//! DiscardDirectories. Step 2 links the first, so they all become visible at once, at the cost of one mkdir.
-//! They share a shard, so that one host can walk the whole path. Directories made in them later are spread
-//! over the shards as usual.
+//! A chain of nested directories (`mkdir -p`) takes the same steps with CreateDirectories and
+//! DiscardDirectories. Step 2 links the first directory, so they all become visible at once, at the cost of
+//! one mkdir. They share a shard, so that one host can walk the whole path. Directories made in them later
+//! are spread over the shards as usual.
 
 use std::collections::BTreeSet;
 use std::ops::Range;

@@ -31,8 +31,8 @@ pub(crate) enum StepRequest {
 }
 
 impl StepRequest {
-    /// Adds the caller's login to a step that can end an entry, and the area list to a step that depends on
-    /// it.
+    /// Adds the caller's login to a step that can delete or replace an entry, and the list of access areas to
+    /// a step that depends on that list.
     pub fn sign(&mut self, login: &str, of_directories: &[u64]) {
         if let StepRequest::Write(
             _,
@@ -59,7 +59,7 @@ impl StepRequest {
     }
 }
 
-/// The outcome of a step. It is certain, and a repetition would not change it.
+/// The outcome of a transaction step. The outcome is final: repeating the step would not change it.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum StepOutcome {
     Done { time: Time },
@@ -82,15 +82,16 @@ pub(crate) enum NextAction {
 /// The progress of a move.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum MoveProgress {
-    /// The deciding step has not been sent.
+    /// The step that decides the move's outcome has not been sent.
     NotYet,
     /// The move was refused, or this is not a move.
     Never,
-    /// The deciding step was sent, and its outcome is unknown.
+    /// The step that decides whether the move happens was sent, and its outcome is unknown.
     Perhaps,
-    /// Both names changed at this time.
+    /// The move took effect at this time, for both the old and the new name.
     At(Time),
-    /// The locked name has pointed to the given inode since the given time.
+    /// An exchange has taken effect: the name that it locked has pointed to the given inode since the given
+    /// time.
     Exchanged(Time, InodeId),
 }
 
@@ -103,12 +104,13 @@ pub(crate) trait TransactionSteps: Debug {
     /// Returns the first request, once the transaction has its locks. This is also used to restart the
     /// transaction if the data it has read may have changed.
     fn first(&mut self) -> StepRequest;
-    /// Returns the first request of a directory move after it is cleared, or `None` for all other
-    /// transactions.
+    /// Returns the first request of a directory move once the log has allowed it to proceed, or `None` for
+    /// all other transactions.
     fn clear(&mut self) -> Option<StepRequest> {
         None
     }
-    /// Returns the directories that get a new owner. If there are any, the transaction must be cleared.
+    /// Returns the directories that get a new parent (owner). If there are any, the transaction needs the
+    /// log's permission to proceed (clearance).
     fn owned(&self) -> Vec<InodeId> {
         Vec::new()
     }
@@ -224,10 +226,10 @@ fn crossdir_error(error: ShardError) -> CrossdirError {
         ShardError::NoSpace => CrossdirError::NoSpace,
         ShardError::NotOwned => CrossdirError::NotOwned,
         ShardError::OtherArea => CrossdirError::OtherArea,
-        // The lock belongs to a transaction that this coordinator does not know. A later call may find it
-        // gone.
+        // The shard's lock belongs to a transaction that this coordinator does not know. Report `Busy`,
+        // because a later call may find the lock gone.
         ShardError::Locked => CrossdirError::Busy,
-        // These are retried, so they are never an outcome (see `waits`).
+        // The driver retries a step after these errors, so they are never a step's outcome (see `waits`).
         ShardError::NotLeader
         | ShardError::Busy
         | ShardError::ClockAhead
@@ -236,7 +238,7 @@ fn crossdir_error(error: ShardError) -> CrossdirError {
         | ShardError::WrongCluster
         | ShardError::Unauthorized
         | ShardError::NoBlockServices
-        // These belong to other operations.
+        // These errors come from operations other than transaction steps.
         | ShardError::Internal
         | ShardError::TooLarge
         | ShardError::NoAttribute

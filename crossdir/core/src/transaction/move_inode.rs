@@ -82,7 +82,8 @@ pub(super) struct MoveTransaction {
 
 #[derive(Debug)]
 enum MoveStep {
-    /// The directories that were read already, and the one that is being read.
+    /// Checking the new parent's ancestors for a loop. Holds the directories that were already read, and the
+    /// one that is being read.
     Checking(Vec<InodeId>, InodeId),
     /// Re-reading the new parent. Holds the directories that were read, and the reply to give if the new
     /// parent still exists.
@@ -90,9 +91,9 @@ enum MoveStep {
     Locking,
     LockingReplaced,
     Linking,
-    /// When the new name appeared.
+    /// Updating the moved directory's parent (owner). Holds the time at which the new name appeared.
     SettingOwner(Time),
-    /// The answer, and when the new name appeared.
+    /// Removing the old name. Holds the caller's answer, and the time at which the new name appeared.
     Unlinking(pb::CrossdirReply, Time),
     RemovingReplaced(pb::CrossdirReply, Time),
     UnlockingReplaced(pb::CrossdirReply),
@@ -147,7 +148,7 @@ impl MoveTransaction {
         NextAction::Step(StepRequest::Write(self.new_directory().shard(), Op::LinkEdge(step)))
     }
 
-    /// Ends the old name, at the time the new one appeared.
+    /// Answers the caller, and then removes the old name as of the time at which the new one appeared.
     fn answer_then_unlink(&mut self, answer: pb::CrossdirReply, moved_at: Time) -> NextAction {
         let step = pb::UnlinkEdge {
             transaction: self.transaction.0,
@@ -163,7 +164,7 @@ impl MoveTransaction {
         NextAction::AnswerThen(answer, StepRequest::Write(self.old_directory().shard(), Op::UnlinkEdge(step)))
     }
 
-    /// Continues with the owner of the directory just read, or ends the check.
+    /// Advances the loop check to the parent (owner) of the directory just read, or ends the check.
     fn climb(&mut self, mut read: Vec<InodeId>, at: InodeId, owner: Option<InodeId>) -> NextAction {
         read.push(at);
         let target = self.target();
@@ -189,7 +190,7 @@ impl MoveTransaction {
         }
     }
 
-    /// Ends the check, with a reply if the move is refused.
+    /// Ends the check for a directory loop. `reply` is set if the move is refused.
     fn checked(&self, ancestors: Vec<InodeId>, reply: Option<pb::CrossdirReply>) -> NextAction {
         NextAction::Clear(MoveClaim { targets: vec![self.target()], ancestors }, reply)
     }
@@ -312,7 +313,8 @@ impl TransactionSteps for MoveTransaction {
                     StepOutcome::Done { .. } | StepOutcome::Linked { .. } => {
                         moved(self.op.replaced_directory)
                     }
-                    // Continue, so that one edge is left and not two. fsck finds the wrong owner.
+                    // Setting the directory's parent (owner) failed. Continue, so that the directory is left
+                    // with one name and not two. fsck finds the wrong parent.
                     other => impossible(self.transaction, self.step(), &other),
                 };
                 self.answer_then_unlink(answer, moved_at)

@@ -1,5 +1,5 @@
-//! Purges a dead edge together with the inode that it owns. That inode is either a file or symlink on another
-//! shard, or a removed directory with no remaining entries, living or dead.
+//! Purges a deleted directory entry (dead edge) together with the inode that it owns. That inode is either a
+//! file or symlink on another shard, or a removed directory with no remaining entries, current or deleted.
 //!
 //! # A file or symlink
 //!
@@ -10,9 +10,9 @@
 //!
 //! Locks: the edge exclusive, the directory shared.
 //!
-//! After step 1 the file can no longer be found, living or dead, and cannot be undeleted. The need to run
-//! step 2 is recorded. If the directory and the file are on the same shard, that shard purges them without a
-//! transaction.
+//! After step 1 the file can no longer be found, not even among deleted entries, and cannot be undeleted. The
+//! need to run step 2 is recorded. If the directory and the file are on the same shard, that shard purges
+//! them without a transaction.
 //!
 //! # A directory
 //!

@@ -1,18 +1,19 @@
-//! rmdir: an empty directory loses its name, then its owner.
+//! rmdir: removes an empty directory's name from its parent, and then the directory's own reference to that
+//! parent (its owner).
 //!
 //! | step | shard | undo |
 //! |---|---|---|
 //! | 1. LockDirectory (it is empty and owned by the parent; nothing can be put into it from here on) | target's | 3. |
-//! | 2. UnlinkEdge parent/name → target (owned); this decides | parent's | |
+//! | 2. UnlinkEdge parent/name → target (owned); this is the deciding step | parent's | |
 //! | 3. if 2 was refused: UnlockDirectory | target's | |
 //! | 3. else: RemoveDirectory | target's | |
 //!
-//! Locks: the edge exclusive, the parent shared, the target exclusive.
+//! Locks: the directory entry (edge) exclusive, the parent shared, the target exclusive.
 //!
 //! The directory exists, and is empty, until the time of step 2. After that no path leads to it, so the
 //! caller is answered before step 3. A client that found the directory earlier and wants to put something
-//! into it is told that it is locked. It tries again, and by then the directory is either removed or
-//! unlocked. A refusal is answered after step 3, so that the caller can use the directory at once.
+//! into it is told that the directory is locked. The client tries again, and by then the directory is either
+//! removed or unlocked. A refusal is answered after step 3, so that the caller can use the directory at once.
 
 use std::collections::BTreeSet;
 
@@ -65,7 +66,7 @@ impl Rmdir {
     }
 }
 
-/// Builds the step that locks a directory owned by `owner`, so that it stays empty.
+/// Builds the step that locks a directory whose parent is `owner`, so that the directory stays empty.
 pub(super) fn lock_directory(transaction: TransactionId, directory: InodeId, owner: InodeId) -> StepRequest {
     let step = pb::LockDirectory {
         transaction: transaction.0,

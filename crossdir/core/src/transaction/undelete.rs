@@ -56,7 +56,8 @@ enum UndeleteState {
     Undeleting,
     LockingDead,
     Linking,
-    /// The answer, and whether the target was undeleted.
+    /// Releasing the lock on the deleted entry. Holds the caller's answer, and whether the target was
+    /// undeleted.
     Freeing(pb::CrossdirReply, bool),
     Unlocking(pb::CrossdirReply),
     Removing(pb::CrossdirReply),
@@ -114,7 +115,8 @@ impl Undelete {
         StepRequest::Write(self.old_directory().shard(), Op::FreeDeadEdge(step))
     }
 
-    /// Builds the single step used when both edges are in the same directory.
+    /// Builds the single undelete step that is used when the deleted entry and the new name are in the same
+    /// directory.
     fn undelete(&self) -> StepRequest {
         let step = pb::UndeleteEdge {
             transaction: self.transaction.0,
@@ -127,7 +129,8 @@ impl Undelete {
         StepRequest::Write(self.old_directory().shard(), Op::UndeleteEdge(step))
     }
 
-    /// Ends the transaction. A directory is unlocked first if it `lives`, and otherwise removed again.
+    /// Ends the transaction. If the target is a directory, first unlocks it if it was undeleted (`lives`), or
+    /// otherwise removes it again.
     fn end(&mut self, answer: pb::CrossdirReply, lives: bool) -> NextAction {
         if !self.target().is_directory() {
             return NextAction::Finish(answer);

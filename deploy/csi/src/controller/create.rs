@@ -1,13 +1,13 @@
 //! Implements `CreateVolume`. Each step is idempotent:
 //!
-//! 1. Check that the names are free and the source exists, and write the record.
+//! 1. Check that the names are free and the source exists, and write the volume's record.
 //! 2. Create the user and the Secret. The login has no access to anything yet.
-//! 3. Create the directory and copy the source into it. If possible, a read-only claim of a snapshot becomes
-//!    a view of the snapshot instead.
+//! 3. Create the directory and copy the source into it. If possible, a read-only volume claim on a snapshot
+//!    becomes a view of the snapshot instead.
 //! 4. Set the quota, and grant the directory to the user.
 //!
-//! The copy comes before the grant, because a file in a granted directory may not borrow bytes from outside
-//! it (ADR 0055).
+//! The copy comes before the grant, because a file in a granted directory may not share data with a source
+//! file outside that directory (ADR 0055).
 
 use std::time::{Duration, Instant};
 
@@ -56,8 +56,8 @@ impl Controller {
                 }
                 Ok(pb::CreateVolumeResponse { volume: Some(volume) })
             }
-            // The source is gone, or a quota or limit was reached. With these error codes, deleting the claim
-            // ends the retries, so clean up now.
+            // The source is gone, or a quota or limit was reached. After these error codes, Kubernetes stops
+            // retrying once the volume claim is deleted, so clean up now.
             Err(error)
                 if matches!(error.code, Code::NotFound | Code::ResourceExhausted | Code::AlreadyExists)
                     && volume.record.stage != VolumeStage::Ready =>
@@ -119,7 +119,7 @@ impl Controller {
             }
             volume.record.stage = VolumeStage::Granting;
             root.save(volume).await?;
-            // A deleted snapshot may have been kept for the copy.
+            // Wake the sweeper, because a deleted snapshot may have been kept only for this copy.
             self.has_garbage.notify_one();
         }
         let is_new = volume.record.stage == VolumeStage::Granting;
@@ -142,9 +142,9 @@ impl Controller {
         Ok(())
     }
 
-    /// Tries to grant a read-only claim the directory of its snapshot, and returns whether it succeeded. A
-    /// deleted directory cannot be granted. A directory that the driver did not create is not granted either,
-    /// because a grant restricts what can be moved out of it.
+    /// Tries to serve a read-only volume claim by granting it the directory of its snapshot, and returns
+    /// whether that succeeded. A deleted directory cannot be granted. A directory that the CSI driver did not
+    /// create is not granted either, because a grant restricts what can be moved out of it.
     async fn try_view(&self, root: &VolumesRoot, name: &ResourceName, volume: &VolumeRecord) -> Result<bool> {
         let may_view = volume.claim.is_read_only && volume.directory.is_none();
         let Some(origin) = volume.origin.as_ref().filter(|_| may_view) else { return Ok(false) };
@@ -162,7 +162,8 @@ impl Controller {
         Ok(true)
     }
 
-    /// Copies the origin, if there is one. A retried copy skips the files that were already copied.
+    /// Copies the volume's source (origin) into the volume, if it has one. A retried copy skips the files
+    /// that were already copied.
     async fn fill(&self, root: &VolumesRoot, name: &ResourceName, volume: &VolumeRecord) -> Result {
         let Some(origin) = &volume.origin else { return Ok(()) };
         let instant = match &origin.snapshot {
@@ -177,8 +178,8 @@ impl Controller {
         let to = cluster_path(&root.path_of(name))?;
         let trees = Trees::new(&root.client);
         if from == to {
-            // Use a copy here. Syncing a path from its own history is a rollback, which would undelete the
-            // directories of the earlier volume.
+            // The source had the same path as the new volume, so copy instead of syncing. Syncing a path from
+            // its own history is a rollback, which would undelete the directories of the earlier volume.
             trees.copy(&from, &to, &CopyOptions::new().recursive(true).preserve(true).at(instant)).await?;
         } else {
             trees

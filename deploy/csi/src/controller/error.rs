@@ -26,9 +26,9 @@ impl CallError {
         CallError::new(Code::NotFound, format!("{id} does not exist"))
     }
 
-    /// Converts the error for a call that has already created something. For most codes the sidecars assume
-    /// that nothing was created, and would never delete it. The codes returned here make them retry until the
-    /// call succeeds.
+    /// Converts the error for a call that has already created something. For most error codes, the Kubernetes
+    /// sidecars assume that nothing was created, and would never clean up. The codes returned here make the
+    /// sidecars retry until the call succeeds.
     pub fn unfinished(self) -> CallError {
         if self.code == Code::Aborted { self } else { CallError { code: Code::Unavailable, ..self } }
     }

@@ -1,4 +1,5 @@
-//! Manages a volume's user: its login, which is stored only in the stage Secret, and its single grant.
+//! Manages a volume's user: its login, which is stored only in the Kubernetes Secret used to stage the
+//! volume, and its single grant.
 
 use std::time::{Duration, Instant};
 
@@ -78,14 +79,16 @@ pub(super) async fn grant_of(client: &Client, name: &ResourceName) -> Result<Opt
     Ok(client.grants(Some(&name.user())).await?.pop())
 }
 
-/// Grants the directory to the volume's user, and waits until the janitor has marked everything in it.
+/// Grants the directory to the volume's user, and waits until the janitor has marked everything in it as part
+/// of the new access area.
 pub(super) async fn grant(client: &Client, name: &ResourceName, path: &str, role: UserRole) -> Result {
     let began = Instant::now();
     let mut pause = PAUSE_MIN;
     loop {
         let grant = match grant_of(client, name).await? {
             Some(grant) => grant,
-            // Grant only if the grant is missing, because repeating it would restart the marking.
+            // Grant only if the grant is missing, because repeating it would make the janitor start over with
+            // marking the tree as an access area.
             None => client.grant(&name.user(), path, role).await?,
         };
         if grant.is_ready {

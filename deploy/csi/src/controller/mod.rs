@@ -118,16 +118,17 @@ struct Controller {
     cluster: ClientBuilder,
     client: OnceCell<Client>,
     secrets: Secrets,
-    /// The ids on which a call is working.
+    /// The IDs of the volumes and snapshots on which a call is currently working.
     busy: Mutex<BTreeSet<String>>,
-    /// Lock held from checking that a source is not deleted until its contents are protected. It is also held
-    /// while a record is marked as deleted.
+    /// A lock that keeps a source volume or snapshot from being deleted while a call starts to use it. Held
+    /// from the check that the source is not deleted until its contents are protected, and also while a
+    /// record is marked as deleted.
     references: tokio::sync::Mutex<()>,
-    /// Wakes the sweeper.
+    /// Wakes the sweeper, the task that cleans up deleted volumes and snapshots.
     has_garbage: Notify,
 }
 
-/// Guard that gives one call exclusive access to an ID.
+/// Guard that gives one call exclusive access to a volume or snapshot ID.
 struct VolumeIdGuard<'a> {
     controller: &'a Controller,
     id: String,

@@ -9,7 +9,8 @@ const VOLUME: &str = "volume:";
 const SNAPSHOT: &str = "snapshot:";
 /// The CSI limit on the length of a name in a request.
 const REQUESTED_BYTES_MAX: usize = 128;
-/// Maximum length of a plain name. A user name has at most 64 bytes, including the `csi-` prefix.
+/// Maximum length of a requested name that is used unchanged instead of being hashed. A user name has at most
+/// 64 bytes, including the `csi-` prefix.
 const PLAIN_BYTES_MAX: usize = 60;
 const HASH_DIGITS: usize = 32;
 
@@ -18,8 +19,8 @@ const HASH_DIGITS: usize = 32;
 pub(super) struct ResourceName(String);
 
 impl ResourceName {
-    /// Converts a requested name. Kubernetes requests plain names, which are used unchanged. CSI allows
-    /// almost any text, so other names are hashed.
+    /// Converts a requested volume or snapshot name. The simple names that Kubernetes requests are used
+    /// unchanged. CSI allows almost any text, so other names are hashed.
     pub fn requested(text: &str) -> Result<ResourceName> {
         let is_banned = |c: char| c.is_control() && !matches!(c, '\t' | '\n' | '\r');
         if text.is_empty() || text.len() > REQUESTED_BYTES_MAX || text.contains(is_banned) {
@@ -62,12 +63,13 @@ impl ResourceName {
         format!("{SNAPSHOT}{self}")
     }
 
-    /// The user whose login the nodes get.
+    /// Returns the name of the volume's cluster user, whose login the Kubernetes nodes get.
     pub fn user(&self) -> String {
         format!("csi-{self}")
     }
 
-    /// The stage Secret. A StorageClass names it as `eggsfs-${pv.name}`.
+    /// Returns the name of the Secret used to stage the volume. A StorageClass refers to it as
+    /// `eggsfs-${pv.name}`.
     pub fn secret(&self) -> String {
         format!("eggsfs-{self}")
     }

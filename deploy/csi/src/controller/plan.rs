@@ -33,7 +33,7 @@ pub(super) struct Parameters {
     /// The history limit. `None` means the same as the volume's size.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub history: Option<HistoryLimit>,
-    /// The `keep` policy. `None` means that it is inherited.
+    /// The `keep` policy, which sets how long history is retained. `None` means that it is inherited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep: Option<Duration>,
 }
@@ -132,7 +132,8 @@ impl Content {
 pub(super) struct VolumeClaim {
     pub parameters: Parameters,
     pub content: Option<Content>,
-    /// Whether the source is a snapshot and no access mode writes. The volume's user is then only a reader.
+    /// Whether the source is a snapshot and none of the requested access modes allows writing. The volume's
+    /// user is then only a reader.
     pub is_read_only: bool,
 }
 
@@ -170,7 +171,7 @@ impl VolumeClaim {
     }
 }
 
-/// Checks the capabilities. Returns whether none of them writes.
+/// Validates the requested volume capabilities. Returns whether all of them are read-only.
 pub(super) fn only_reads(capabilities: &[pb::VolumeCapability]) -> Result<bool> {
     if capabilities.is_empty() {
         return Err(CallError::invalid("the request has no volume capabilities"));
@@ -253,8 +254,8 @@ impl<'a> PageRequest<'a> {
         Ok(PageRequest { first: token, entries_max })
     }
 
-    /// Takes the page from entries in the order of their ids. Returns it with the next token, which is empty
-    /// at the end.
+    /// Selects this page from `all`, which must be sorted by ID. Returns the entries and the next page's
+    /// token, which is empty after the last page.
     pub fn of<T>(&self, all: impl Iterator<Item = T>, id: impl Fn(&T) -> &str) -> (Vec<T>, String) {
         let mut rest = all.filter(|entry| id(entry) >= self.first);
         let page = rest.by_ref().take(self.entries_max).collect::<Vec<_>>();

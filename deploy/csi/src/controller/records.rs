@@ -37,11 +37,12 @@ pub(super) struct VolumeRecord {
     pub origin: Option<VolumeOrigin>,
     /// The inode of the directory that the controller created. No other directory is deleted with the volume.
     pub directory: Option<u64>,
-    /// Whether the volume is a view, which has no directory of its own. Nodes mount its origin instead.
+    /// Whether the volume is a view of a snapshot, and so has no directory of its own. Nodes mount the source
+    /// directory (origin) instead.
     pub is_view: bool,
 }
 
-/// The directory whose contents a volume gets.
+/// The source directory that provides a new volume's contents.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct VolumeOrigin {
     pub path: String,
@@ -59,7 +60,8 @@ pub(super) struct OriginSnapshot {
 }
 
 impl VolumeRecord {
-    /// Whether the snapshot with this id must stay for the volume, even if Kubernetes has deleted it.
+    /// Whether the snapshot with this id must be kept because the volume still reads it, even if Kubernetes
+    /// has deleted the snapshot.
     pub fn needs_snapshot(&self, id: &str) -> bool {
         let still_reads =
             self.stage == VolumeStage::Filling || (self.is_view && self.stage != VolumeStage::Deleted);
@@ -70,7 +72,7 @@ impl VolumeRecord {
         self.origin.as_ref()?.snapshot.as_ref()
     }
 
-    /// The origin of a view.
+    /// Returns the source directory if the volume is a view of a snapshot.
     pub fn viewed(&self) -> Option<&VolumeOrigin> {
         self.origin.as_ref().filter(|_| self.is_view)
     }
@@ -78,13 +80,13 @@ impl VolumeRecord {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct SnapshotRecord {
-    /// The id of its volume.
+    /// The ID of the volume of which the snapshot was taken.
     pub volume: String,
     pub path: String,
     pub directory: u64,
     /// The size of the volume when the snapshot was taken.
     pub bytes: u64,
-    /// `None` until the cluster has the snapshot.
+    /// The snapshot's instant. `None` until the snapshot has been created in the cluster.
     pub instant: Option<u64>,
     pub is_deleted: bool,
 }

@@ -1,4 +1,4 @@
-//! Manages stage Secrets through the Kubernetes API.
+//! Uses the Kubernetes API to manage the Secrets that hold the logins for staging volumes.
 //!
 //! A login must not be put in a volume's context, which anyone who may list PersistentVolumes can read. The
 //! kubelet reads the Secret, and passes it only to the call that stages the volume.
@@ -38,7 +38,7 @@ pub(super) struct KubernetesArgs {
     secret_namespace: Option<String>,
 }
 
-/// The owner of the Secret with a volume's Secret name, if such a Secret exists.
+/// The owner of the existing Secret, if any, that has the name that a volume's Secret needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SecretOwner {
     Nobody,
@@ -127,7 +127,7 @@ impl Secrets {
         Ok(())
     }
 
-    /// Returns the object of the reply, or `None` for the status 404.
+    /// Sends a request to the Kubernetes API. Returns the JSON object in the reply, or `None` for status 404.
     async fn send(&self, method: Method, url: &str, body: Option<Value>) -> Result<Option<Value>> {
         let failed = |code, why: String| CallError::new(code, format!("Kubernetes, {method} {url}: {why}"));
         let unreachable = |error: reqwest::Error| {

@@ -13,7 +13,7 @@ use super::names::ResourceName;
 use super::records::{StoredRecord, VolumeRecord, VolumeStage, VolumesRoot, cluster_path};
 use super::{Controller, create, snapshots};
 
-/// The pause after a round that has failed. It doubles up to `PAUSE_MAX`.
+/// The pause after a failed sweep. It doubles up to `PAUSE_MAX`.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
@@ -39,7 +39,8 @@ impl Controller {
     /// Runs one sweep. Continues after failures, and returns the first one.
     async fn sweep_once(&self) -> Result {
         let root = self.root().await?;
-        // A deleted snapshot that no volume needs at this moment is never needed again.
+        // Read both lists under the lock. A deleted snapshot that no volume needs at this moment is never
+        // needed again.
         let references = self.hold_references().await?;
         let snapshots = root.snapshots().await?;
         let volumes = root.volumes().await?;
@@ -71,7 +72,8 @@ impl Controller {
                 let options = RemoveOptions::new().recursive(true).ignore_missing(true);
                 Trees::new(&root.client).remove(&cluster_path(&path)?, &options).await?;
             }
-            // The controller may have been killed before it noted the inode.
+            // The controller may have been killed after creating the directory but before recording its
+            // inode.
             (Some(found), None)
                 if !volume.record.is_view && create::is_empty_directory(root, found).await? =>
             {

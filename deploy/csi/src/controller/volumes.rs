@@ -55,7 +55,7 @@ impl Controller {
         Ok(pb::DeleteVolumeResponse {})
     }
 
-    /// Marks a volume for the sweeper.
+    /// Marks a volume as deleted, so that the background sweeper removes its resources.
     pub(super) async fn mark_volume_deleted(
         &self,
         root: &VolumesRoot,
@@ -100,7 +100,7 @@ impl Controller {
         let mut volume = root.ready_volume(&name).await?;
         let bytes = range.of_expanded(volume.record.bytes)?;
         if bytes != volume.record.bytes {
-            // The record comes last, so that a repeated call sets the quota again.
+            // Update the record last, so that a call that is repeated after a failure sets the quota again.
             raise_limits(&root, &name, &volume.record, bytes).await?;
             volume.record.bytes = bytes;
             root.save(&mut volume).await?;
@@ -168,7 +168,7 @@ impl Controller {
     }
 }
 
-/// Gives a new volume its limits and its policy.
+/// Sets a new volume's quota limits and its retention policy.
 pub(super) async fn set_limits(root: &VolumesRoot, name: &ResourceName, volume: &VolumeRecord) -> Result {
     if volume.is_view {
         return Ok(());

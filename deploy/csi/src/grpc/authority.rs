@@ -13,7 +13,7 @@ use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 const PREFACE_BYTES: usize = 24;
-/// Length (3 bytes), type, flags and stream (4 bytes).
+/// Size of an HTTP/2 frame header: length (3 bytes), type, flags and stream (4 bytes).
 const FRAME_HEAD_BYTES: usize = 9;
 /// The default maximum frame size of HTTP/2, which the server does not raise.
 const FRAME_BYTES_MAX: usize = 16 << 10;

@@ -27,7 +27,8 @@ impl UnixGrpcClient {
         UnixGrpcClient { socket: socket.to_owned() }
     }
 
-    /// Makes the call with this path. If nothing listens, the code is `Unavailable`.
+    /// Calls the gRPC method with this path. If nothing listens on the socket, the error code is
+    /// `Unavailable`.
     pub async fn call<A: Message + Default>(
         &self,
         path: &'static str,

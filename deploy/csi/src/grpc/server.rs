@@ -24,11 +24,12 @@ use tonic::{Code, Request, Response, Status};
 use super::authority;
 use super::codec::BytesCodec;
 
-/// The kubelet opens a connection for each call, and a node has a few hundred volumes at most.
+/// Maximum number of concurrent connections. The kubelet opens one for each call, and a node has a few
+/// hundred volumes at most.
 const CONNECTIONS_MAX: usize = 1024;
 /// Maximum number of concurrent calls, including those whose callers have given up.
 const CALLS_MAX: u32 = 1024;
-/// CSI limits strings to 128 bytes and maps to 4 KiB, but Secrets may be larger.
+/// Maximum size of a request. CSI limits strings to 128 bytes and maps to 4 KiB, but Secrets may be larger.
 const REQUEST_BYTES_MAX: usize = 1 << 20;
 /// Size of the buffer between the socket and the HTTP/2 parser.
 const PIPE_BYTES: usize = 16 << 10;
@@ -131,7 +132,8 @@ impl UnixGrpcServer {
         let repairing = async move {
             let _ = authority::copy(from_client, &mut to_parser).await;
             let _ = to_parser.shutdown().await;
-            // Keep waiting. The parser sees the end of the stream and closes the connection.
+            // Never complete this future. The HTTP/2 parser detects the end of the stream and closes the
+            // connection.
             std::future::pending::<()>().await;
         };
         let service = hyper::service::service_fn(move |request| Arc::clone(&self).answer(request));

@@ -1,7 +1,7 @@
 //! The protocol between the node plugin and the mounter, which is a single request and reply. The plugin
 //! names a volume, and the mounter reconciles the mount with the volume's record and reports its status. Both
-//! messages carry the sender's descriptors for the kernel connection, so each process still has them if the
-//! other one exits.
+//! messages carry the sender's file descriptors for the mount's FUSE connection, so each process still has
+//! them if the other one exits.
 
 use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};
@@ -14,7 +14,8 @@ use tokio::net::UnixStream;
 
 use crate::node::state::{Folder, StateDir};
 
-/// Timeout for one exchange. Neither side waits for the cluster or a mount during an exchange.
+/// Timeout for one request and reply between the node plugin and the mounter. Neither side waits for the
+/// cluster or a mount in between.
 pub(super) const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The status of a volume's mount, as reported by the mounter.
@@ -41,7 +42,8 @@ pub(super) async fn receive(stream: &UnixStream) -> io::Result<(String, Vec<Owne
     stream.async_io(Interest::READABLE, || eggs_mount::receive(stream.as_fd())).await
 }
 
-/// Performs an exchange from the plugin's side. An error means that no mounter is responding.
+/// Sends the node plugin's request about a volume to the mounter, and returns the reported status. An error
+/// means that no mounter is responding.
 pub(crate) async fn exchange(
     state: &StateDir,
     folder: &Folder,
@@ -56,8 +58,9 @@ pub(crate) async fn exchange(
     let has_none = descriptors.is_empty();
     held.adopt(descriptors, &folder.mountpoint());
     let progress: VolumeMountStatus = serde_json::from_str(&answer)?;
-    // The mounter has dropped the connection, for example because the mount's flags changed. Drop our copy
-    // too: while any copy is open, programs wait forever and no new mount can replace the old one.
+    // The mounter has dropped the FUSE connection, for example because the mount's flags changed. Drop our
+    // descriptors for it too: while any of them is open, programs wait forever and no new mount can replace
+    // the old one.
     if has_none && matches!(progress, VolumeMountStatus::Starting(_) | VolumeMountStatus::Serving) {
         held.let_go();
     }

@@ -1,8 +1,8 @@
 //! `eggs-csi mounter`: runs one mount process for each staged volume on this machine (ADR 0072).
 //!
-//! The mounter starts a mount only when the node plugin names the volume, because the plugin may hold the
-//! connection of a previous mounter. It never unmounts. On SIGTERM its processes store the data that programs
-//! have written, and later filesystem calls wait for the next mounter.
+//! The mounter starts a mount only when the node plugin asks about the volume, because the plugin may still
+//! hold the FUSE connection of a previous mounter. The mounter never unmounts. On SIGTERM its processes store
+//! the data that programs have written, and later filesystem calls wait for the next mounter.
 
 pub(crate) mod link;
 mod volume;
@@ -26,7 +26,8 @@ use self::link::{EXCHANGE_TIMEOUT, VolumeMountStatus};
 use self::volume::MountedVolume;
 use crate::node::state::{Folder, StateArgs, StateDir};
 
-/// How long a process that is shutting down waits for the other one to take over the connections.
+/// How long a mounter or node plugin that is shutting down waits for the other of the two to take over the
+/// FUSE connections.
 pub(crate) const HANDOVER_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often a mounter that is starting or stopping checks whether it can proceed.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -60,7 +61,7 @@ struct Mounter {
 struct RunningVolumeMount {
     volume: Arc<MountedVolume>,
     task: JoinHandle<()>,
-    /// Whether a plugin has received the connection and knows that this mounter is exiting.
+    /// Whether a node plugin has received the mount's FUSE connection and knows that this mounter is exiting.
     is_handed_over: bool,
 }
 
@@ -135,7 +136,7 @@ impl Mounter {
 
     /// Starts or stops the mount of a volume, as its record demands.
     fn follow(&mut self, folder: Folder, descriptors: Vec<OwnedFd>) -> VolumeMountStatus {
-        // Keep tasks that finished because the mounter is stopping, since they still hold a connection.
+        // Keep tasks that finished because the mounter is stopping, since they still hold a FUSE connection.
         self.running.retain(|_, running| !running.task.is_finished() || self.stop.is_cancelled());
         // An unreadable record must not cause the mount to be removed.
         let is_staged = !matches!(folder.read(), Ok(None));

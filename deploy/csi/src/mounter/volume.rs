@@ -29,7 +29,7 @@ pub(super) struct MountedVolume {
     pub folder: Folder,
     pub held: HeldConnection,
     pub stop: CancellationToken,
-    /// Why the last process has failed.
+    /// The reason why the volume's last mount process failed.
     pub reason: Arc<Mutex<String>>,
 }
 
@@ -52,7 +52,7 @@ impl MountedVolume {
         let (reader, log) = io::pipe()?;
         let id = record.id.clone();
         let reason = Arc::clone(&self.reason);
-        // The relay thread exits when the last process that has the pipe does.
+        // The thread that relays the log exits once every process that has the pipe open has exited.
         std::thread::Builder::new().name("eggs-log".to_owned()).spawn(move || relay(reader, &id, &reason))?;
         let command = |program: &Path| self.command(program, args, &record, &log);
         let status =
@@ -93,7 +93,8 @@ fn shortened(text: &str) -> String {
     text.chars().filter(|c| !c.is_control()).take(REASON_CHARS_MAX).collect()
 }
 
-/// Copies the log of a volume's processes to ours, and keeps their last failure.
+/// Copies the log output of a volume's mount processes to this process's log, and stores their last failure
+/// message in `reason`.
 fn relay(log: PipeReader, id: &str, reason: &Mutex<String>) {
     let mut log = BufReader::new(log);
     let mut bytes = Vec::new();

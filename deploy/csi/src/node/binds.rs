@@ -30,13 +30,14 @@ pub(super) fn bind(source: &Mounted, target: &Path, is_read_only: bool) -> io::R
     if format!("{}:{}", found.stx_dev_major, found.stx_dev_minor) != source.device() {
         return Err(io::Error::other("the volume has just been unmounted"));
     }
-    // The flag must be set first: a later change would not reach the copies of the mount in other namespaces.
+    // Set the read-only flag before attaching the mount, because a later change would not reach the copies of
+    // the mount in other namespaces.
     if is_read_only {
         make_read_only(&tree)?;
     }
     tolerate(fs::DirBuilder::new().mode(0o000).create(target), ErrorKind::AlreadyExists)?;
-    // A mount on top of a dead one would also appear on top of all its copies, and make read-only ones
-    // writable.
+    // Unmount the target first. A mount on top of a dead one would also appear on top of all the dead mount's
+    // copies, and make read-only copies writable.
     unbind(target)?;
     Ok(move_mount(&tree, "", CWD, target, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?)
 }
@@ -68,7 +69,7 @@ pub(super) fn unbind(place: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes a target. Only an empty directory is ever deleted.
+/// Unmounts and removes a pod's target directory. Only an empty directory is ever deleted.
 pub(super) fn remove(target: &Path) -> io::Result<()> {
     unbind(target)?;
     tolerate(fs::remove_dir(target), ErrorKind::NotFound)

@@ -53,7 +53,7 @@ fn socket(text: &str) -> io::Result<PathBuf> {
 struct NodePlugin {
     id: String,
     state: StateDir,
-    /// The volumes that have a folder or a call in progress, by key.
+    /// The volumes that have a folder in the state directory or a call in progress, keyed by folder name.
     volumes: Mutex<BTreeMap<String, Arc<NodeVolume>>>,
 }
 
@@ -111,7 +111,8 @@ impl NodePlugin {
         Arc::clone(volume.or_insert_with(|| Arc::new(NodeVolume::new(self.state.clone(), folder))))
     }
 
-    /// Returns the volumes that have a folder, and drops the other, unused ones from the map.
+    /// Returns the volumes that have a folder in the state directory. Other volumes are dropped from the
+    /// in-memory map unless they are in use.
     fn volumes(&self) -> io::Result<Vec<Arc<NodeVolume>>> {
         let found = self.state.folders()?.into_iter().map(|folder| self.in_folder(folder)).collect();
         self.volumes.lock().retain(|_, volume| Arc::strong_count(volume) > 1 || volume.folder.exists());

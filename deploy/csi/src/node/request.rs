@@ -49,7 +49,8 @@ pub(super) fn group(usage: &VolumeAccess<'_>) -> Result<Option<u32>, Status> {
     Some(text).filter(|text| !text.is_empty()).map(|text| text.parse().map_err(wrong)).transpose()
 }
 
-/// Builds the record of a newly staged volume, without targets, and returns it with the volume's login.
+/// Builds the record of a newly staged volume, which has no bind mounts for pods (targets) yet, and returns
+/// it with the volume's login.
 pub(super) fn staged(request: &pb::NodeStageVolumeRequest) -> Result<(StagedVolumeRecord, Login), Status> {
     let id = id(&request.volume_id)?.to_owned();
     let staging = place(&request.staging_target_path, "staging path")?;

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 const KEY_DIGITS: usize = 32;
 
-/// The flag that the plugin and the mounter share.
+/// The command-line flag that the node plugin and the mounter share.
 #[derive(Debug, Clone, clap::Args)]
 pub struct StateArgs {
     /// A host directory for mounts, logins and records. The node plugin and the mounter must use the same
@@ -28,7 +28,7 @@ pub struct StateArgs {
 #[derive(Debug, Clone)]
 pub(crate) struct StateDir(PathBuf);
 
-/// The folder of one volume. It need not exist.
+/// The folder of one volume in the node's state directory. The folder need not exist.
 #[derive(Debug, Clone)]
 pub(crate) struct Folder {
     pub key: String,
@@ -60,7 +60,7 @@ impl StateDir {
     pub fn open(args: &StateArgs) -> anyhow::Result<StateDir> {
         let open = || {
             DirBuilder::new().recursive(true).mode(0o700).create(args.state_dir.join("volumes"))?;
-            // The kubelet creates the directory world-readable.
+            // Restrict the permissions, because the kubelet creates the directory world-readable.
             fs::set_permissions(&args.state_dir, Permissions::from_mode(0o700))?;
             args.state_dir.canonicalize()
         };
@@ -145,7 +145,8 @@ impl Folder {
         tolerate(fs::remove_file(self.record()), ErrorKind::NotFound)
     }
 
-    /// Removes the folder of a forgotten volume. Fails if something is mounted, and deletes nothing there.
+    /// Removes the folder of a volume whose record has been deleted. Fails if something is still mounted, and
+    /// never deletes files inside a mount.
     pub fn remove(&self) -> io::Result<()> {
         tolerate(fs::remove_dir(self.mountpoint()), ErrorKind::NotFound)?;
         let entries = match fs::read_dir(&self.path) {

@@ -24,7 +24,8 @@ pub(super) async fn of(volume: &NodeVolume, place: &Path) -> Result<pb::NodeGetV
     let abnormal = problem.is_some();
     let condition =
         pb::VolumeCondition { abnormal, message: problem.unwrap_or_else(|| "mounted".to_owned()) };
-    // The kubelet discards a reply without usage, including its condition.
+    // Always report some usage, because the kubelet discards a reply without it, including the volume
+    // condition.
     let usage = space.map_or_else(|_| vec![usage(Unit::Bytes, 0, 0, 0)], |space| usages(&space));
     Ok(pb::NodeGetVolumeStatsResponse { usage, volume_condition: Some(condition) })
 }

@@ -1,5 +1,5 @@
-//! The plugin's background maintenance. It exchanges connections with the mounter, replaces dead bind mounts,
-//! and cleans up after interrupted calls or a reboot.
+//! The node plugin's background maintenance. It exchanges the mounts' FUSE connections with the mounter,
+//! replaces dead bind mounts, and cleans up after interrupted calls or a reboot.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -17,12 +17,14 @@ use super::{NodePlugin, binds};
 use crate::mounter::HANDOVER_TIMEOUT;
 use crate::mounter::link::VolumeMountStatus;
 
-/// Interval between rounds. A new mounter waits at most this long for its connections.
+/// Interval between maintenance rounds. A new mounter waits at most this long to receive the FUSE
+/// connections.
 const ROUND_INTERVAL: Duration = Duration::from_millis(500);
 /// When no mounter has responded for this long, programs' filesystem calls fail instead of waiting.
 const ABSENCE_MAX: Duration = Duration::from_secs(600);
 
-/// Runs until `stop` is cancelled and all connections are held by a mounter that is not exiting.
+/// Runs background maintenance until `stop` is cancelled and all FUSE connections are held by a mounter that
+/// is not exiting.
 pub(super) async fn run(node: &NodePlugin, stop: &CancellationToken) {
     let mut repairs = JoinSet::new();
     let mut handed_at = Instant::now();
@@ -54,7 +56,8 @@ pub(super) async fn run(node: &NodePlugin, stop: &CancellationToken) {
     }
 }
 
-/// Runs one maintenance round. Returns the volumes whose connections would be lost if this process exited.
+/// Runs one maintenance round. Returns the volumes whose FUSE connections would be lost if this process
+/// exited.
 async fn round(node: &NodePlugin, repairs: &mut JoinSet<()>) -> io::Result<Vec<Arc<NodeVolume>>> {
     let volumes = node.volumes()?;
     let table = if volumes.is_empty() { Vec::new() } else { Mounted::all()? };
@@ -66,7 +69,8 @@ async fn round(node: &NodePlugin, repairs: &mut JoinSet<()>) -> io::Result<Vec<A
             only_here.push(Arc::clone(&volume));
         }
         if needs_repair(&volume, &table, is_served) {
-            // Repair in a separate task, because a repair may block and the exchanges must not.
+            // Repair in a separate task, because a repair may block and the exchanges with the mounter must
+            // not.
             repairs.spawn(async move {
                 if let Err(error) = repair(&volume).await {
                     tracing::warn!(
@@ -118,7 +122,8 @@ async fn repair(volume: &NodeVolume) -> Result<(), Status> {
     for (place, target) in &mut record.targets {
         let found = device_at(&table, place);
         if found != Some(mount.device()) {
-            // After a reboot the target is not mounted, and no container can have a dead mount.
+            // The mount counts as lost only if a dead mount is still at the target. After a reboot nothing is
+            // mounted there, so no container can be using a dead mount.
             target.was_lost = found.is_some();
             wrong.push((place.clone(), target.is_read_only));
         }

@@ -109,7 +109,7 @@ impl NodeVolume {
         tokio::time::timeout(CALL_WAIT_MAX, visiting).await.map_err(late)?
     }
 
-    /// Waits until a process serves the mount, and this process sees it.
+    /// Waits until a mount process serves the volume and the mount is visible to this process.
     async fn live_mount(&self) -> Result<Mounted, Status> {
         let deadline = Instant::now() + CALL_WAIT_MAX;
         while let Some(obstacle) = obstacle(&self.exchange().await) {
@@ -145,7 +145,7 @@ impl NodeVolume {
         blocking(move || {
             fs::create_dir_all(&wanted.staging)?;
             folder.create()?;
-            // The login may have been renewed.
+            // Always save the login, because it may have been renewed.
             login.save(&folder.login()).map_err(io::Error::other)?;
             if is_same { Ok(()) } else { folder.write(&wanted) }
         })
@@ -188,7 +188,8 @@ impl NodeVolume {
         self.held.let_go();
         let folder = self.folder.clone();
         blocking(move || {
-            // A process that was just starting may have mounted meanwhile.
+            // Unmount again, because a mount process that was just starting may have mounted the volume
+            // meanwhile.
             binds::unbind(&folder.mountpoint())?;
             folder.remove()
         })

@@ -13,7 +13,7 @@ use crate::error::StartError;
 use crate::grown::is_grown;
 use crate::host::RunningHost;
 
-/// Interval for polling whether the shards have been checked, which may take minutes.
+/// Interval for polling whether the shards have finished their startup checks, which may take minutes.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// The longest pause between two checks for readiness.
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(2);
@@ -23,7 +23,7 @@ const OTHERS_MAX: Duration = Duration::from_secs(10);
 const GROUPS: usize = SHARDS as usize + 2;
 
 impl Cluster {
-    /// How many replicas of shards are still being checked after the start.
+    /// Returns the number of shard replicas that are still being checked or rebuilt after startup.
     pub fn unchecked(&self) -> usize {
         self.hosts.iter().flatten().map(RunningHost::unchecked).sum()
     }
@@ -49,8 +49,8 @@ impl Cluster {
             if !self.is_ready {
                 let limit = if self.common.others.is_empty() { READY_MAX } else { OTHERS_MAX };
                 match self.wait_until_ready(limit).await {
-                    // After a power cut this host may be the first one back, and the next one needs it for a
-                    // quorum.
+                    // Keep running although the cluster is not ready. After a power cut this host may be the
+                    // first one back, and the next host needs it for a quorum.
                     Err(StartError::NotReady { what }) if is_grown(self.data()) => self.awaited = Some(what),
                     Err(error) => return Err(error),
                     Ok(()) => self.raise_levels().await,
@@ -62,17 +62,18 @@ impl Cluster {
         })
     }
 
-    /// Raises all shards to the cluster's protocol level. New shards start at level 0, where they keep no
+    /// Raises all shards to the cluster's feature level. New shards start at level 0, where they keep no
     /// history and refuse later features.
     ///
-    /// A shard misses a pass if its leader changes meanwhile, so this repeats until some replica of each
+    /// An attempt misses a shard whose leader changes meanwhile, so this repeats until some replica of each
     /// shard has reached the level.
     async fn raise_levels(&self) {
         let began = Instant::now();
         loop {
             let below = join_all(self.hosts.iter().flatten().map(RunningHost::raise_levels)).await;
             let below_everywhere = below.into_iter().reduce(|a, b| &a & &b).unwrap_or_default();
-            // Leaders in other processes raise their own shards.
+            // Do not wait if some hosts run in other processes, because leaders there raise the feature level
+            // of their own shards.
             if below_everywhere.is_empty() || !self.common.others.is_empty() || began.elapsed() > READY_MAX {
                 return;
             }
@@ -80,8 +81,8 @@ impl Cluster {
         }
     }
 
-    /// Waits until shuckle reports that every group has a leader and all its replicas, and knows every disk
-    /// that was opened.
+    /// Waits until the registry (shuckle) reports that every replicated group has a leader and all its
+    /// replicas, and until it knows every disk that was opened.
     async fn wait_until_ready(&mut self, limit: Duration) -> Result<(), StartError> {
         let addresses = self.common.shuckles();
         let disks = self.hosts.iter().flatten().map(RunningHost::disks).sum();
@@ -124,14 +125,14 @@ impl Cluster {
     }
 }
 
-/// The pause before the next check, after waiting for `waited`. Each check makes the registry build a map,
-/// and on a host that is short of CPU that would take the time that the start needs.
+/// Returns the pause before the next readiness check, after waiting for `waited`. Each check makes the
+/// registry build a cluster map, so on a host that is short of CPU, frequent checks would slow down startup.
 fn poll_interval(waited: Duration) -> Duration {
     (waited / 16).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX)
 }
 
-/// A number that rises with each step of a start: a store or disk registers, or a group gets a member or a
-/// leader.
+/// Returns a number that increases with each step of startup: a metadata store or disk registers, or a
+/// replicated group gets a member or a leader.
 fn progress(map: &pb::ClusterMapReply) -> usize {
     let of_group = |place: &pb::GroupPlace| {
         place.wanted.len()

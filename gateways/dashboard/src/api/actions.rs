@@ -1,5 +1,5 @@
 //! Draining and removing hosts and disks. Each action can be previewed, and its effect is computed by
-//! applying it to a copy of the map.
+//! applying it to a copy of the cluster map.
 
 use axum::Json;
 use axum::routing::{get, post};
@@ -45,7 +45,8 @@ pub(super) struct ClusterAction {
 struct ActionRequest {
     #[serde(flatten)]
     action: ClusterAction,
-    /// The warning that the caller has accepted. A warning that has appeared since is not covered.
+    /// The warning that the caller has accepted. The acceptance does not cover a different warning that has
+    /// appeared since.
     accepted_warning: Option<String>,
 }
 
@@ -130,7 +131,8 @@ fn effect(
     } else {
         vec![disk(map, target)?.id]
     };
-    // A disk that was written off counts for the target until it is forgotten.
+    // A disk that was written off counts towards the redundancy target until it is forgotten, so predict
+    // forgetting it as decommissioning it.
     let leaves = if *verb == Verb::ForgetDisk { flags::DECOMMISSIONED } else { set };
     let FlagChange { mut after, refusal, lost_protection, .. } =
         FlagChange::of(map, policies, &ids, leaves, clear);
@@ -153,7 +155,8 @@ fn effect(
     effect.refusal = effect.refusal.or(refusal);
     match (*verb, lost_protection) {
         (Verb::DrainDisk | Verb::DrainHost | Verb::ForgetDisk, Some(words)) => effect.warn(&words),
-        // The disk is lost already, or its removal has a warning of its own.
+        // List the loss of protection as an effect and not as a warning, because the disk is already lost, or
+        // its removal has a warning of its own.
         (Verb::RemoveDisk, Some(words)) => effect.effects.push(words),
         _ => {}
     }

@@ -34,7 +34,7 @@ use crate::{DashboardState, text};
 
 /// How long the summary is cached for all callers, so that many open pages cost no more than one.
 const FRESH_FOR: Duration = Duration::from_millis(500);
-/// How long to wait for the root's shard before falling back to its previous reply.
+/// How long to wait for the root directory's shard before falling back to its previous reply.
 const ROOT_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
@@ -59,7 +59,7 @@ struct RootSummary {
 #[serde(rename_all = "snake_case")]
 enum SafetyVerdict {
     Safe,
-    /// The cluster is healthy, but would not survive the loss of every single host or device.
+    /// The cluster is healthy, but there is a single host or device whose loss it would not survive.
     #[serde(rename = "safe")]
     Readable,
     Attention,
@@ -119,8 +119,8 @@ async fn root(state: &DashboardState, who: RequestSender) -> Result<RootSummary>
     Ok(RootSummary { policies: caller.client.policies("/").await?.effective, is_empty, began })
 }
 
-/// Returns the verdict, with a headline and a detail sentence. Files are called safe only if the safety model
-/// has a host and a device to spare for each of them.
+/// Returns the safety verdict, with a headline and a detail sentence. Files are called safe only if,
+/// according to the safety model, each of them would survive the loss of a host and the loss of a device.
 fn judge(map: &ClusterMapReply, trouble: Option<&str>, found: &[Finding]) -> (SafetyVerdict, String, String) {
     let safety = Safety::of(map);
     let at_risk = repairs::files_at_risk(map).unwrap_or_default();
@@ -137,7 +137,7 @@ fn judge(map: &ClusterMapReply, trouble: Option<&str>, found: &[Finding]) -> (Sa
         (SafetyVerdict::Unavailable, headline, "bring the offline disks back online".to_owned())
     } else if let Some(bucket) = unreadable(map).find(|info| flags::is_bucket(info.flags) && info.blocks > 0)
     {
-        // The safety model counts only disks.
+        // Unreadable buckets are checked separately, because the safety model counts only disks.
         let headline = format!("files that are only in {} cannot be read", bucket.path);
         (
             SafetyVerdict::Unavailable,
@@ -188,7 +188,8 @@ fn judge(map: &ClusterMapReply, trouble: Option<&str>, found: &[Finding]) -> (Sa
     (verdict, sentence(&headline), sentence(&detail))
 }
 
-/// The verdict and its two sentences for a cluster that has a disk to spare, or no blocks.
+/// Returns the verdict, its headline and its detail sentence for a cluster that can afford to lose a disk, or
+/// that has no blocks.
 fn all_readable(
     map: &ClusterMapReply,
     safety: &Safety,

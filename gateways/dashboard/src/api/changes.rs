@@ -156,7 +156,7 @@ async fn move_all(
                 Ok(()) => {
                     notes.extend(Internal(&caller.client).exposure_notes(to.0.as_bytes(), &before).await);
                 }
-                // Stop here, because each further move would wait just as long.
+                // The cluster is unavailable, so stop here. Each further move would wait just as long.
                 Err(error) if error.code == ApiErrorCode::Unavailable => return Err(error),
                 Err(error) => {
                     refused.push(json!({ "path": from, "error": error.message, "code": error.code }));
@@ -238,14 +238,16 @@ async fn restore(
     state.api.trees.finish(sender, work).await
 }
 
-/// Returns `path` as an explicit restore target if its parent is now a different directory than at `at`.
-/// Otherwise the name would be restored into the earlier directory, wherever that is now.
+/// Returns `path` as an explicit restore target if its parent is now a different directory than it was at the
+/// instant `at`. Without that target, the name would be restored into the earlier directory, wherever that is
+/// now.
 async fn target(client: &Client, path: &ClusterPath, at: Time) -> Result<Option<ClusterPath>> {
     if at.is_unset() || path.is_root() {
         return Ok(None);
     }
     let then = client.resolve_at(path, at).await?;
-    // An inode that was moved into the new directory is already at this path.
+    // No explicit target is needed if the inode was moved into the new parent directory, and so is already at
+    // this path.
     let is_there = client.resolve(path).await.is_ok_and(|now| now == then.inode);
     let is_same = is_there || client.directory(path.parent()).await?.inode() == then.directory;
     Ok((!is_same).then(|| path.clone()))
@@ -271,9 +273,9 @@ async fn restore_parents(client: &Client, path: &ClusterPath, at: Time) -> Resul
     Ok(restored)
 }
 
-/// Returns the instant to restore from, where an unset time means the last removal. A listing gives a deleted
-/// directory the instant just before its deletion. The directory was empty by then, so the caller really
-/// means its state before the removal began.
+/// Returns the instant to restore from. An unset result means the state before the last removal. A listing
+/// identifies a deleted directory by the instant just before its deletion. The directory was empty by then,
+/// so the caller really means its state before the recursive removal began.
 async fn whole_at(client: &Client, path: &ClusterPath, at: Time) -> Result<Time> {
     if at.is_unset() || path.is_root() || !client.at(at).resolve(path).await?.is_directory() {
         return Ok(at);

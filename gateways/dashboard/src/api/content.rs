@@ -41,8 +41,8 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 /// Image types that browsers display, and that cannot contain scripts.
 const IMAGES: [&str; 5] = ["image/png", "image/jpeg", "image/gif", "image/webp", "image/avif"];
 
-/// Memory budgets for transfers. A budget serves its callers in order, so with a single one, a waiting large
-/// upload would block all others.
+/// Memory budgets for transfers. Each budget serves its callers in order, so if all transfers shared one
+/// budget, a waiting large upload would block all the others.
 #[derive(Debug)]
 pub(super) struct TransferBudgets {
     pub downloads: HttpTransferBudget,
@@ -125,7 +125,8 @@ pub(crate) async fn send_file(
 ) -> Result<Response> {
     let Selection { range, status, headers } = match Selection::of(&file, request) {
         Ok(selection) => selection,
-        // A preview requests the beginning of a file even if the file is empty.
+        // A preview requests the beginning of a file even if the file is empty, so accept any range for an
+        // empty file.
         Err(_) if file.size() == 0 => Selection::whole(&file),
         Err(Unsatisfiable { headers }) => {
             let refusal = ApiErrorCode::Invalid.with("the range is beyond the end of the file");
@@ -145,14 +146,14 @@ pub(crate) async fn send_file(
     Ok((status, headers, presentation, body).into_response())
 }
 
-/// The value of `Content-Disposition`.
+/// Builds the value of the `Content-Disposition` header for a file name.
 pub(crate) fn disposition(manner: &str, name: &[u8]) -> String {
     let name = String::from_utf8_lossy(name);
     format!("{manner}; filename*=UTF-8''{}", percent_encode(name.as_bytes(), NON_ALPHANUMERIC))
 }
 
-/// Aborts an anonymous download when the cluster is closed. This needs its own check, because the body
-/// outlives the request's guard.
+/// Aborts an anonymous download when the cluster starts to require logins (is closed). The download needs its
+/// own check, because the response body outlives the request's access check.
 pub(super) fn while_let_in(
     chunks: Chunks,
     state: Arc<DashboardState>,
@@ -167,7 +168,7 @@ pub(super) fn while_let_in(
 }
 
 /// Returns the owner for a new entry: the user's own uid and gid, or else the owner of the nearest existing
-/// ancestor. Defaulting to root would leave the entry unchangeable through mounts.
+/// ancestor. If root were the default owner, users could not change the entry through mounts.
 pub(super) async fn new_owner(caller: &DashboardCaller, path: &Path) -> Result<(u32, u32)> {
     if let Some(owner) = caller.who.owner() {
         return Ok(owner);
@@ -202,13 +203,14 @@ async fn upload(
             ApiErrorCode::Invalid.with("PUT can only upload a whole file, not a range or a directory")
         );
     }
-    // Check early, because otherwise the upload would be refused only after its last byte.
+    // Check early whether the file exists, because otherwise the upload would be refused only after its last
+    // byte.
     if !replace && caller.client.resolve(&path.0).await.is_ok() {
         return Err(ApiErrorCode::Exists.with(format_args!("file exists: {}", path.0)));
     }
     let version = request.version();
     let body = RequestBody::of(request);
-    // `openapi.yaml` promises this refusal.
+    // `openapi.yaml` promises that HTTP/2 uploads without a length are refused.
     if body.length().is_none() && version >= Version::HTTP_2 {
         return Err(
             ApiErrorCode::LengthRequired.with("over HTTP/2, an upload needs the header Content-Length")

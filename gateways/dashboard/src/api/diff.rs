@@ -21,10 +21,11 @@ use crate::text::{EncodedName, Instant, Path};
 
 const LIMIT: usize = 500;
 const LIMIT_MAX: usize = 5000;
-/// Number of changes for which the responsible login is looked up. Each lookup costs extra requests.
+/// Maximum number of changes for which the user who made the change is looked up. Each lookup costs extra
+/// requests.
 const WITH_LOGIN_MAX: usize = 100;
 const CONCURRENT_LOGIN_LOOKUPS: usize = 8;
-/// Maximum number of versions of a name that are searched for the responsible login.
+/// Maximum number of versions of a name that are searched to find the user who made a change.
 const VERSIONS_MAX: usize = 32;
 
 pub(super) fn routes() -> Routes {
@@ -117,7 +118,7 @@ async fn row(client: &Client, difference: Difference, from: Time, with_login: bo
     })
 }
 
-/// Returns the login that ended the version which a path had at an instant.
+/// Returns the user who deleted or replaced the version that `path` had at the instant `at`.
 async fn ended_by(client: &Client, path: &ClusterPath, at: Time) -> Option<String> {
     let mut versions = client.at(at).versions(path).await.ok()?;
     for _ in 0..VERSIONS_MAX {

@@ -78,7 +78,7 @@ async fn activity(caller: DashboardCaller, Params(Ranged { range }): Params<Rang
         ActivityRange::Month => HistoryRange::Month,
     };
     let history = caller.client.cluster_history(asked).await?;
-    // Three decimals keep the answer short.
+    // Round the rates to three decimals, to keep the response short.
     let rates = |count: fn(&HistorySample) -> u64| {
         series(&history, |sample| {
             Some((count(sample) as f64 * 1e3 / sample.covered.as_secs_f64()).round() / 1e3)

@@ -1,7 +1,7 @@
-//! A page of a directory at an instant: its living names, merged with the names that were deleted before
-//! then.
+//! Lists one page of a directory at an instant: the names that existed then, merged with the names that had
+//! been deleted earlier.
 //!
-//! A page costs a bounded number of requests, however many names and deaths the directory has.
+//! A page costs a bounded number of requests, however many names and deletions the directory has.
 
 mod sorted;
 
@@ -29,11 +29,12 @@ use crate::text::{EncodedName, Instant, Path};
 
 const LIMIT: usize = 200;
 const LIMIT_MAX: usize = 1000;
-/// Maximum number of dead map pages that one request reads.
+/// Maximum number of pages of deleted entries that one request reads.
 const DEAD_PAGES_MAX: usize = 8;
-/// Maximum number of versions of a name that are searched if its deletions fill a whole page.
+/// Maximum number of versions that are searched for a name whose deleted entries fill a whole page.
 const VERSIONS_MAX: usize = 512;
-/// After this time, a directory that is too large to sort is listed without its total.
+/// Time limit for counting the entries of a directory that is too large to sort. If counting takes longer,
+/// the listing has no total.
 const COUNT_MAX: Duration = Duration::from_secs(2);
 const CONCURRENT_STATS: usize = 16;
 
@@ -105,7 +106,7 @@ struct ListingRow {
     preview: Option<&'static str>,
 }
 
-/// An entry, and the login that ended it.
+/// A directory entry, and the user who deleted or replaced it.
 type Found = (Entry, Option<String>);
 
 /// A page of entries, with one entry per name.
@@ -167,8 +168,8 @@ impl ListedDirectory<'_> {
         Ok(chosen)
     }
 
-    /// Counts the directory's living names, and the subdirectories among them. Usage totals provide both
-    /// without reading the file entries.
+    /// Counts the directory's current entries, and the subdirectories among them. Usage totals provide both
+    /// numbers without reading the file entries.
     async fn count(&self) -> Result<(usize, usize)> {
         let census = self.view.client().census().await?;
         let all = census.usage(self.directory).await?.entries();
@@ -205,7 +206,7 @@ impl ListedDirectory<'_> {
         Ok(Some(SelectedEntries { entries, next, at, total, directories }))
     }
 
-    /// Entries by name, with the attributes that the shard of the directory has.
+    /// Reads a page of entries in name order, with only the attributes that the directory's own shard stores.
     async fn read(&self, after: Bytes, limit: usize) -> Result<SelectedEntries> {
         let ListedDirectory { view, directory, query } = self;
         let client = view.client();
@@ -216,7 +217,8 @@ impl ListedDirectory<'_> {
         let at = query.at.map_or_else(|| client.now(), |at| at.0);
         if query.deleted || query.at.is_some() {
             match deaths(client, *directory, options, at, page.end.as_ref()).await {
-                // A user sees only living names in the directories above those that are granted.
+                // In the ancestors of a granted directory, a user may list only current entries, not deleted
+                // ones.
                 Err(error) if error.code == ApiErrorCode::Forbidden => {}
                 deaths => page.merge(deaths?, at, query.deleted),
             }
@@ -248,7 +250,8 @@ impl ListedDirectory<'_> {
     }
 }
 
-/// Drops what no row shows. The name is copied, because it would keep the whole reply of the shard in memory.
+/// Drops the entry's data that the listing does not show. The name is copied, because the original would keep
+/// the shard's whole reply in memory.
 fn slim(entry: Entry) -> Entry {
     let metadata = entry.metadata.map(|metadata| Metadata { xattrs: Vec::new(), ..metadata });
     Entry { name: Bytes::copy_from_slice(&entry.name), metadata, ..entry }
@@ -277,7 +280,8 @@ async fn living(
     Ok(page)
 }
 
-/// Returns, for each name up to `until`, the last dead entry that was created at or before the instant `at`.
+/// Returns, for each name up to `until`, the last deleted entry that was created at or before the instant
+/// `at`.
 async fn deaths(
     client: &Client,
     directory: InodeId,
@@ -297,7 +301,7 @@ async fn deaths(
         if !listing.has_ended()
             && let Some(last) = entries.last().map(|(entry, _)| entry.name.clone())
         {
-            // The dead entries of the last name may continue on the next page.
+            // The deleted entries of the last name may continue on the next page.
             entries.retain(|(entry, _)| entry.name != last);
             after = entries.last().map_or_else(|| last.clone(), |(entry, _)| entry.name.clone());
             if entries.is_empty() {
@@ -329,7 +333,8 @@ async fn recent_death(client: &Client, directory: InodeId, name: Bytes, at: Time
 }
 
 impl EntriesByName {
-    /// Notes which living entries have died after `at`, and adds the names that were gone by then.
+    /// Notes which listed entries were deleted after `at`, and adds the names that were already deleted at
+    /// `at`.
     fn merge(&mut self, deaths: EntriesByName, at: Time, with_deleted: bool) {
         self.end = [self.end.take(), deaths.end].into_iter().flatten().min();
         for (name, (death, by)) in deaths.entries {
@@ -356,7 +361,7 @@ impl EntriesByName {
     }
 }
 
-/// Returns how a dead entry lost its name, or `None` if that is not known.
+/// Returns what happened to a deleted entry, such as a move or a deletion, or `None` if that is not known.
 async fn went(directory: &Directory, entry: &Entry) -> Option<Went> {
     let mut versions = directory.versions(&entry.name).await.ok()?;
     for _ in 0..VERSIONS_MAX {
@@ -380,8 +385,8 @@ async fn row(
     let gone_at = entry.died_at.filter(|died_at| *died_at <= at);
     let is_replaced =
         entry.died_at.is_some() && asked.is_some() && directory.lookup(&entry.name).await.is_ok();
-    // A restored entry no longer owns its inode, just like a moved one. Only its version record distinguishes
-    // the two.
+    // Neither a restored entry nor a moved entry still owns its inode. Only the entry's version record
+    // distinguishes the two cases.
     let went = if is_replaced && !entry.owned { went(directory, &entry).await } else { None };
     let metadata = match entry.metadata {
         None if kind != "directory" => client.stat_inode(entry.target).await.ok(),

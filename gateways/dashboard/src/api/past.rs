@@ -20,9 +20,10 @@ use crate::caller::DashboardCaller;
 use crate::error::Result;
 use crate::text::{Inode, Instant, Path};
 
-/// Maximum number of entries that a timeline reads from each map. The shards have no index by time.
+/// Maximum number of current entries, and of deleted entries, that a timeline reads. The shards have no index
+/// by time.
 const ENTRIES_MAX: usize = 20_000;
-/// Maximum number of marks that fit on the slider.
+/// Maximum number of marks that fit on the timeline slider.
 const MOMENTS_MAX: usize = 200;
 const VERSIONS: usize = 100;
 const VERSIONS_MAX: usize = 1000;
@@ -66,7 +67,7 @@ enum TimelineChange {
     Removed,
 }
 
-/// Changes that are close in time.
+/// A mark on the timeline, which stands for a group of changes that are close in time.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 struct TimelineMark {
     at: Instant,
@@ -107,7 +108,8 @@ async fn timeline(
     })))
 }
 
-/// Returns when the entries of one map were added and removed, and whether the list is complete.
+/// Returns when the directory's current entries, or its deleted entries if `dead` is set, were added and
+/// removed. Also returns whether the list is complete.
 async fn changes(
     client: &Client,
     directory: InodeId,
@@ -119,7 +121,7 @@ async fn changes(
     let mut count = 0;
     while count < ENTRIES_MAX {
         let page = match listing.next_page().await {
-            // A deleted directory has no living map.
+            // A deleted directory has no current entries to list.
             Err(error) if error.is_not_found() => None,
             page => page?,
         };
@@ -131,7 +133,8 @@ async fn changes(
     Ok((changes, listing.has_ended()))
 }
 
-/// Cuts sorted changes at their longest pauses, so that a burst becomes one mark.
+/// Groups time-sorted changes into timeline marks. The groups are split at the longest pauses, so that a
+/// burst of changes becomes one mark.
 fn moments(changes: &[(Time, TimelineChange)]) -> Vec<TimelineMark> {
     let pause = |next: usize| changes[next].0.since(changes[next - 1].0);
     let mut cuts = (1..changes.len()).filter(|&next| !pause(next).is_zero()).collect::<Vec<_>>();

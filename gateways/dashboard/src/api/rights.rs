@@ -52,7 +52,8 @@ struct NewKey {
     root: Path,
     #[serde(default)]
     read_only: bool,
-    /// The owner of the key's files. If `uid` and `gid` are omitted, the key uses its user's owner.
+    /// The owner of files created with the access key. If `uid` and `gid` are omitted, the uid and gid of the
+    /// key's user apply.
     #[serde(default)]
     uid: u32,
     #[serde(default)]

@@ -50,7 +50,7 @@ struct Match {
     preview: Option<&'static str>,
 }
 
-/// Gathers one match more than the limit.
+/// Collects search matches, up to one more than the limit.
 #[derive(Clone)]
 struct MatchCollector {
     top: ClusterPath,

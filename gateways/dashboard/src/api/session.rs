@@ -1,4 +1,4 @@
-//! Creating a login link, logging in with a link or a login, and logging out.
+//! Routes that create a login link, log in with a link or a pasted credential, and log out.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -67,7 +67,8 @@ async fn link(
     JsonBody(new): JsonBody<LoginLinkRequest>,
 ) -> Result<Json<Link>> {
     who.check_name()?;
-    // A session may not create links, because it could then outlive its expiry and its logout.
+    // A browser session may not create login links, because it could use them to keep access after it expires
+    // or logs out.
     if who.login == AuthMethod::Link {
         return Err(ApiErrorCode::Forbidden.with("a browser cannot create links: run `eggsctl dashboard`"));
     }
@@ -108,7 +109,8 @@ async fn log_in(
         _ => return Err(ApiErrorCode::Invalid.with("either `token` or `login` is required")),
     };
     let cookie = state.sessions.log_in(pass.clone(), Instant::now())?;
-    // End any earlier session now. The new cookie replaces its cookie, so it could not be ended later.
+    // End the browser's earlier session now, if it has one. The new cookie replaces the old one, so that
+    // session could not be ended later.
     state.sessions.log_out(&headers);
     let who = RequestSender { login: AuthMethod::Link, pass: Some(pass), misnamed: None };
     audit::changed(&who.caller(), false, "dashboard", "a browser has logged in");

@@ -149,7 +149,7 @@ async fn quotas(
 }
 
 async fn set_quota(caller: DashboardCaller, JsonBody(new): JsonBody<NewQuota>) -> Result<Json<DoneResponse>> {
-    // Anyone may set quotas in an open cluster.
+    // Anyone may set quotas in an open cluster, which requires no login.
     if caller.who.login != AuthMethod::None {
         caller.who.need(Role::Admin, "setting a quota")?;
     }

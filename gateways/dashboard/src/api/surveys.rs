@@ -12,7 +12,8 @@ use tokio::time::timeout;
 use crate::DashboardState;
 use crate::error::{ApiErrorCode, Error, Result};
 
-/// Maximum number of concurrent requests. Each may hold tens of thousands of entries.
+/// Maximum number of concurrent requests that read large parts of the namespace. Each may have tens of
+/// thousands of entries in memory.
 const RUNNING_MAX: usize = 4;
 /// Maximum wait for a permit. It is shorter than the page's request timeout.
 const WAIT_MAX: Duration = Duration::from_secs(10);
@@ -20,8 +21,8 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub(super) struct Surveys(Arc<Semaphore>);
 
-/// A permit that a route holds while it reads. It comes after the `Caller` in the handler's arguments, so
-/// that a refused sender does not take a permit.
+/// A permit to read a large part of the namespace. In a handler's arguments, put it after the `Caller`, so
+/// that a refused sender does not acquire a permit.
 #[derive(Debug)]
 pub(super) struct SurveyPermit {
     _permit: OwnedSemaphorePermit,

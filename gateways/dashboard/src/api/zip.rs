@@ -37,7 +37,8 @@ use crate::text::{EncodedName, Instant, Path};
 const ENTRIES_MAX: usize = 100_000;
 /// The longest path that the format allows, minus the trailing slash of a directory.
 const PATH_BYTES_MAX: usize = u16::MAX as usize - 1;
-/// Memory budget for all zips of users. Zips of share links have a separate budget of the same size.
+/// Memory budget for all zip downloads by users. Zip downloads through share links have a separate budget of
+/// the same size.
 const MEMORY_BYTES: usize = 256 << 20;
 /// Memory that one zip reserves for file data in transit.
 const BUFFER_BYTES: u32 = 16 << 20;
@@ -47,8 +48,8 @@ const ENTRY_BYTES: usize = 400;
 /// Maximum memory that one zip may use for all its entries.
 const LISTING_BYTES_MAX: usize = 96 << 20;
 
-/// The memory budgets for zips. Holders of share links have their own, so that they cannot keep users
-/// waiting.
+/// The memory budgets for zip downloads. Visitors of share links have a separate budget, so that they cannot
+/// keep users waiting.
 #[derive(Debug)]
 pub(super) struct Archives {
     of_users: Arc<Semaphore>,
@@ -62,7 +63,7 @@ impl Default for Archives {
     }
 }
 
-/// A zip whose entries are known.
+/// A zip download whose entries have been listed.
 pub(crate) struct Zip {
     view: View,
     downloads: HttpTransferBudget,
@@ -80,7 +81,7 @@ struct ZipMember {
     mtime: Time,
 }
 
-/// Gathers the members, up to the first refusal.
+/// Collects the entries of a zip, and stops at the first error.
 #[derive(Clone)]
 struct ZipCollector(Arc<Mutex<Result<Zip>>>);
 
@@ -124,7 +125,8 @@ async fn download(
     Ok(zip.respond(name, |chunks| while_let_in(chunks, state, caller)))
 }
 
-/// Lists a zip for the holder of a share link. An unset `at` means now, and empty `names` means all entries.
+/// Lists the entries of a zip for a visitor of a share link. An unset `at` means now, and empty `names` means
+/// all entries.
 pub(crate) async fn plan(
     state: &DashboardState,
     client: &Client,
@@ -212,7 +214,7 @@ impl Zip {
         let more = Arc::clone(self.memory.semaphore()).try_acquire_many_owned(bytes as u32);
         self.memory.merge(more.map_err(|_| busy())?);
         let Metadata { inode, size, mode, mtime, .. } = *metadata;
-        // A view at an instant has no mtime for directories that have changed since.
+        // A historical view has no mtime for directories that have changed since its instant.
         let mtime = if mtime.is_unset() && inode.is_directory() { self.view.time() } else { mtime };
         self.members.push(ZipMember { path, inode, size, mode, mtime });
         Ok(())

@@ -19,8 +19,8 @@ use crate::error::{ApiErrorCode, Error, Result};
 
 /// Number of names per page of a directory listing.
 const PAGE_NAMES: usize = 1000;
-/// How long to wait for fresh totals before using the stored ones, which may be seconds old. After twice this
-/// time, the page is shown without totals.
+/// How long to wait for a directory's fresh usage totals before using the stored ones, which may be seconds
+/// old. After twice this time, the page is shown without totals.
 const TOTALS_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) struct ShareLinkVisit {
@@ -35,7 +35,7 @@ pub(super) struct ShareLinkVisit {
 
 /// One page of a directory listing.
 pub(super) struct SharedDirPage {
-    /// Directories come first.
+    /// The entries on the page, with directories first.
     pub entries: Vec<Entry>,
     /// The next page begins after this name.
     pub next: Option<Bytes>,
@@ -77,7 +77,8 @@ impl ShareLinkVisit {
         })
     }
 
-    /// Fails if the link has ended in the meantime, or if its creator may no longer read the shared content.
+    /// Fails if the share link has expired or been revoked in the meantime, or if its creator may no longer
+    /// read the shared content.
     pub async fn check_again(&self) -> Result<()> {
         let again = ShareLinkVisit::begin(&self.state, &self.token, &self.password).await?;
         match again.find(&[]).await {
@@ -101,8 +102,8 @@ impl ShareLinkVisit {
         if self.link.at == 0 && top.parent.is_some_and(InodeId::is_null) {
             return Err(missing());
         }
-        // After a grant is revoked, the directory may still be visible because it leads to another of the
-        // creator's grants.
+        // Check for full read access. After a grant is revoked, the directory may still be visible as an
+        // ancestor of another directory that is granted to the link's creator.
         if !self.view.client().reads_all_of(found).await? {
             return Err(
                 ApiErrorCode::Forbidden.with("the link's creator no longer has permission to read this")
@@ -128,8 +129,8 @@ impl ShareLinkVisit {
             return Err(missing());
         }
         if inode.is_file() && metadata.size == 0 && self.view.time().is_unset() {
-            // A mount may still be writing this file. Such a file does not exist at any instant, so this
-            // lookup fails for it.
+            // Check that the file is finished, because a mount may still be writing it. An unfinished file
+            // does not exist in any historical view, so this lookup fails for it.
             directory.at(self.view.client().now()).lookup(name).await?;
         }
         Ok(inode)

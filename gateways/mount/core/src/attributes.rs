@@ -6,8 +6,8 @@ use eggs_proto::{Device, InodeId, InodeType, Time};
 
 use crate::request::NameInDir;
 
-/// Placeholder version for a file that has not been published yet. It is a regular file id with counter 0,
-/// which no shard ever allocates.
+/// Placeholder version for a file that has not been published yet. The value is a regular file id with
+/// counter 0, which no shard ever allocates.
 pub const UNPUBLISHED: InodeId = InodeId(1 << 61);
 
 /// Selects which state of the tree is shown.
@@ -52,7 +52,8 @@ pub struct Links {
 }
 
 impl Links {
-    /// Returns the name under which the file's versions are published.
+    /// Returns the name, in the hard-linked file's hidden directory (anchor), under which the file's versions
+    /// are published.
     pub fn place(self) -> NameInDir {
         NameInDir { directory: self.anchor, name: Bytes::from_static(ANCHORED) }
     }
@@ -63,7 +64,7 @@ impl Attributes {
         self.kind == InodeType::Directory
     }
 
-    /// Whether it is a regular file.
+    /// Returns whether the inode is a regular file.
     pub fn is_file(&self) -> bool {
         self.inode.is_file()
     }

@@ -25,7 +25,7 @@ impl<K: Ord + Clone, V> BudgetedLruCache<K, V> {
         BudgetedLruCache { values: BTreeMap::new(), by_use: BTreeMap::new(), uses: 0, bytes: 0, bytes_max }
     }
 
-    /// Unlike [`BudgetedLruCache::get`], this does not count as a use.
+    /// Returns whether `key` is cached. Unlike [`BudgetedLruCache::get`], this does not count as a use.
     pub fn contains(&self, key: &K) -> bool {
         self.values.contains_key(key)
     }

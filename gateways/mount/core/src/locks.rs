@@ -27,7 +27,7 @@ use self::file::FileLockState;
 pub use self::ranges::{Mode, Range};
 use crate::{Errno, HandleId, NodeId, RequestId};
 
-/// How long a range stays with the mount after the last lock call on its file.
+/// How long the mount keeps an unlocked range in the cluster after the last lock call on its file.
 pub const KEPT_FOR: Duration = Duration::from_secs(1);
 
 /// Identifies the locks of one kind on one file, independent of its version or name.
@@ -49,7 +49,8 @@ impl Key {
     }
 }
 
-/// The kernel's number for a process, or for an open file in the case of flock(2) and `F_OFD_SETLK`.
+/// The owner of a lock, as numbered by the kernel: a process, or an open file in the case of flock(2) and
+/// `F_OFD_SETLK`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LockOwner(pub u64);
 
@@ -87,8 +88,8 @@ pub struct Blocker {
 pub enum Event {
     /// A program made a lock call, which gets one [`Output::Reply`].
     Asked(RequestId, LockCall),
-    /// The caller received a signal. As on a local disk, this ends the call only if it has to wait for a
-    /// holder, now or later.
+    /// The caller received a signal. As on a local disk, the signal interrupts the lock call only if the call
+    /// has to wait for a lock holder, now or later.
     Interrupted(RequestId),
     /// The caller was killed, and cannot exit until it gets a reply.
     Killed(RequestId),
@@ -98,9 +99,9 @@ pub enum Event {
     Released(HandleId),
     /// The job has ended. Only the reply to [`Job::Take`] carries data.
     Done(Result<pb::LockReply, Errno>),
-    /// The shard signals that it would now answer a queued request.
+    /// The shard signals that it would now answer a queued lock request.
     Called,
-    /// Another host waits for a range.
+    /// Another host is waiting to lock this range.
     Wanted(Range),
     /// Another host tries to lock a range without waiting, which succeeds unless a local program uses it.
     Tried(Range),
@@ -125,17 +126,18 @@ impl Event {
 /// Work for the I/O shell. Completion is reported as [`Event::Done`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Job {
-    /// Sends `SetLock` to get a range. The first one chooses the lease, which the key keeps until
-    /// [`Job::LeaveLease`].
+    /// Sends `SetLock` to acquire a range. The first such job chooses the lease, which is used for this lock
+    /// key until [`Job::LeaveLease`].
     Take(LockAction, Range),
     /// Sends a `SetLock` that cannot conflict with another holder.
     Tell(LockAction, Range),
-    /// Moves a node to the newest version, including data written through other nodes of the file. `grant` is
-    /// the number of the latest grant, if other hosts may have written since the last refresh.
+    /// Switches a node to the file's newest version, including data written through other nodes of the file.
+    /// `grant` is the number of the latest lock grant, if other hosts may have written since the last
+    /// refresh.
     Refresh { node: NodeId, grant: Option<u64> },
     /// Publishes pending writes.
     Publish,
-    /// Waits until the lease is trusted again.
+    /// Waits until the mount's lease is known to be valid again.
     Confirm,
     /// Discards data written under a lease that has ended. `was_locked` is set if a program still believes
     /// that it holds a lock.
@@ -181,8 +183,8 @@ impl Locks {
         outputs
     }
 
-    /// Records that the file may have changed in a way that its nodes do not show, so the next holder waits
-    /// for a [`Job::Refresh`].
+    /// Records that the file may have changed in a way that its nodes do not show, so the next lock holder
+    /// waits for a [`Job::Refresh`].
     pub fn doubt(&mut self, key: Key) {
         self.files.entry(key).and_modify(FileLockState::doubt);
     }

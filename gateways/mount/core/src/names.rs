@@ -113,7 +113,7 @@ pub struct Names {
     /// Number of changes made through this mount.
     changes: u64,
     changed_names: RecentNames,
-    /// The node that was at each name whose removal is in progress.
+    /// For each name whose removal is in progress, the node that the name pointed to.
     removing: BTreeMap<NameInDir, NodeId>,
     nearby: LookupPrefetcher,
     kept: LargeListingCache,
@@ -147,7 +147,7 @@ struct OpenFileEntry {
 enum RequestStep {
     Reply(Reply),
     Ask(Call),
-    /// Calls the cluster, and holds back an earlier answer until that call returns.
+    /// Calls the cluster, and defers the handling of an earlier answer until that call returns.
     Hold(Call, Box<DeferredAnswer>),
 }
 
@@ -368,7 +368,8 @@ impl Names {
             gid: self.settings.gid.unwrap_or(attributes.gid),
             ..attributes
         };
-        // A publication updates the change time, and the kernel does not refresh attributes after a close.
+        // Do not let the kernel cache the attributes of a file that is being written: publishing it updates
+        // the change time, and the kernel does not refresh attributes after a close.
         let is_written = self.nodes.get(node).is_some_and(|node| node.written.is_some());
         let believed = if is_written { Duration::ZERO } else { believed };
         let generation = if attributes.is_directory() { 0 } else { self.incarnation.0 };
@@ -439,13 +440,14 @@ impl Names {
         self.settings.gid.or(self.nodes.get(node).map(|node| node.attributes.gid))
     }
 
-    /// Skips a random amount of the mount's own node numbers. A file handle outlives its mount, and must not
-    /// refer to whatever the next mount gives the same number. Must be called before the first step.
+    /// Skips a random amount of the node numbers that this mount allocates itself. A file handle outlives its
+    /// mount, and must not refer to whatever the next mount gives the same number. Must be called before the
+    /// first step.
     pub fn skip_own_numbers(&mut self, random: u32) {
         self.nodes.own.skip(random);
     }
 
-    /// Returns the number of nodes that the kernel has, including the root.
+    /// Returns the number of nodes that the kernel references, including the root.
     pub fn count(&self) -> usize {
         self.nodes.count()
     }

@@ -34,8 +34,8 @@ impl NodeId {
     }
 }
 
-/// The number of processes that served a mount before this one. Each process has its own handles and numbers,
-/// since the kernel may still have the earlier ones.
+/// The number of processes that served a mount before this one. Each process uses its own range of handles
+/// and node numbers, since the kernel may still use the ones from earlier processes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Incarnation(pub u16);
 
@@ -69,7 +69,7 @@ const COUNTER_BITS: u32 = 41;
 const SHARD_BITS: u32 = 8;
 /// Bit position of the kind in an inode id. Two of the kind's three bits are in use.
 const KIND_AT: u32 = 61;
-/// Marks the numbers that belong to this mount alone.
+/// Bits that mark a node number as allocated by this mount, rather than derived from a file's identity.
 const OWN: u64 = NUMBER_END | (NUMBER_END >> 1);
 
 const _: () = assert!(NUMBER_END == 1 << (COUNTER_BITS + SHARD_BITS + 3));
@@ -77,7 +77,8 @@ const _: () = assert!(NUMBER_END >> 1 == 1 << (Incarnation::BITS + Incarnation::
 
 /// Returns the number of the file with this identity. `inode` is one of its versions.
 pub fn number(inode: InodeId, identity: u64) -> NodeId {
-    // Directories of shard 0 have small ids, too.
+    // Comparing with the inode id is needed to recognise a reserved number, because the directories of shard
+    // 0 also have small ids.
     if identity != inode.0 && (1..NUMBER_END).contains(&identity) {
         return NodeId(identity);
     }
@@ -90,7 +91,7 @@ pub fn number(inode: InodeId, identity: u64) -> NodeId {
     NodeId(NUMBER_END | (place << COUNTER_BITS) | counter)
 }
 
-/// Allocates the numbers that belong to this mount alone.
+/// Allocates node numbers that are local to this mount, rather than derived from a file's identity.
 #[derive(Debug, Default)]
 pub(crate) struct OwnNumbers {
     given: u64,

@@ -40,8 +40,8 @@ impl KnownPolicies {
         self.directories.insert(directory, CachedDirPolicies { own, parent, until: now + POLICY_TTL });
     }
 
-    /// Adds all cached directories to `lineage`. Returns the first directory that must be fetched from the
-    /// cluster, or `None` if the lineage is complete.
+    /// Adds the cached policies of ancestor directories to `lineage`. Returns the first directory that must
+    /// be fetched from the cluster, or `None` if all ancestors have been added.
     pub fn add_to(&self, lineage: &mut Lineage, now: Duration) -> Option<InodeId> {
         loop {
             let missing = lineage.missing()?;

@@ -202,7 +202,7 @@ impl Request {
         }
     }
 
-    /// Whether contents will be written.
+    /// Returns whether the request leads to writing a file's contents.
     pub fn writes(&self) -> bool {
         match self {
             Request::Open { how, .. } => how.changes(),
@@ -215,7 +215,7 @@ impl Request {
 /// A kernel request about the contents of an open file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FileRequest {
-    /// Returns fewer than `length` bytes only at the end of the file.
+    /// Reads from the file. Returns fewer than `length` bytes only at the end of the file.
     Read { offset: u64, length: u32 },
     /// write(2), or a page of mapped memory. If `removes_setid` is set, the write clears the bits that
     /// [`crate::attributes::without_setid`] removes.
@@ -278,28 +278,29 @@ pub enum Call {
     /// Resolves the root of the mount at a time that a user has typed, or in the snapshot of this name.
     /// Answers `Root`.
     Root { time: Bytes },
-    /// The root of the mount in a snapshot. Answers `Root`.
+    /// Resolves the root of the mount in a snapshot. Answers `Root`.
     Snapshot { name: Bytes },
-    /// Answers `Snapshots`.
+    /// Lists the snapshots. Answers `Snapshots`.
     Snapshots,
-    /// The directory that has the mounted path now. Answers `Found`, or ESTALE if no directory has that path.
+    /// Looks up the directory that has the mounted path now. Answers `Found`, or ESTALE if no directory has
+    /// that path.
     Mounted,
     /// Checks whether a directory is still in use. `names` is its last path from the root of the mount, if
     /// known. Answers `Done` if that path still leads to it or if it was only moved, and `Gone` if it was
     /// removed or is being removed.
     CheckPath { names: Option<Vec<Bytes>>, directory: InodeId },
-    /// Answers `Found`.
+    /// Fetches an inode's metadata. Answers `Found`.
     Stat { view: View, inode: InodeId },
-    /// Opens the file at `place`, or `inode` itself if there is no place, and keeps it under the handle.
+    /// Opens the file at `place`, or `inode` itself if `place` is `None`, and associates it with the handle.
     /// Answers `Found`.
     Open { view: View, place: Option<NameInDir>, inode: InodeId, handle: HandleId },
-    /// Opens a file for writing under the handle. The file was already opened under it by [`Call::Open`],
-    /// unless `is_new` says that it was just created. Answers `Done`.
+    /// Opens a file for writing with the given handle. [`Call::Open`] has already opened the file with that
+    /// handle, unless `is_new` says that the file was just created. Answers `Done`.
     Write { file: Writable, handle: HandleId, how: Opening, is_new: bool },
     /// Opens a file for writing under the handle, gives it this size, and publishes it. Answers `Done`.
     Truncate { file: Writable, handle: HandleId, size: u64, thread: u32 },
-    /// Another mount has published the version `to` over the version `from` of a file that is open for
-    /// writing here. The file moves to `to` if it has no local changes. Answers `Done`. `place` and `handle`
+    /// Switches a file that is open for writing here from the version `from` to the version `to`, which
+    /// another mount has published, unless the file has local changes. Answers `Done`. `place` and `handle`
     /// come from the [`Call::Open`] that found the version.
     Follow { node: NodeId, from: InodeId, to: InodeInfo, place: Option<NameInDir>, handle: HandleId },
     /// Checks in `/proc` whether a thread is waiting in rename(2). `entry` is the result of its lookup.
@@ -309,37 +310,38 @@ pub enum Call {
     Number,
     /// Publishes an unnamed file under a name that must not exist yet. Answers `Done`.
     GiveName { node: NodeId, place: NameInDir },
-    /// Answers `Target`.
+    /// Reads the target of a symbolic link. Answers `Target`.
     ReadLink { inode: InodeId },
-    /// Names after `after`, of which the first is number `first`. Answers `Page`.
+    /// Lists a directory's names after `after`. The first of them gets the entry number `first`. Answers
+    /// `Page`.
     List { view: View, directory: InodeId, after: Bytes, first: u64, plus: bool },
-    /// Names after `after`, with the attributes that the directory's own shard has. `asked_at` is now.
-    /// Answers `Page`.
+    /// Prefetches a directory's names after `after`, with the attributes that the directory's own shard
+    /// stores. `asked_at` is the current time. Answers `Page`.
     Nearby { directory: InodeId, after: Bytes, asked_at: Duration },
-    /// The first page of a directory, with attributes, for a walk that descends into it and then continues
-    /// with `next`. Answers `Pages`.
+    /// Lists the first page of a directory, with attributes, and prefetches listings for a tree walk that
+    /// descends into the directory and then continues with `next`. Answers `Pages`.
     ListAhead { directory: InodeId, next: Vec<InodeId> },
     /// Looks up the name of a file whose attributes are about to be changed. Answers `Found`.
     Named { place: NameInDir },
     /// Makes a real `.eggs` for a request that needs one. Answers `Made`.
     MakeEggs { place: NameInDir, permissions: NewPermissions },
-    /// Answers `Made`.
+    /// Creates an inode under a new name. Answers `Made`.
     Make { place: NameInDir, what: New, permissions: NewPermissions },
     /// Gives the file at `from` another name. `known` is its version and identity. Answers `Linked`, or
     /// `Changed` for a [closed plain file](crate::Names::is_closed_plain_file).
     Link { node: NodeId, from: NameInDir, known: (InodeId, u64), to: NameInDir },
-    /// Answers `Changed`.
+    /// Removes a name. Answers `Changed`.
     Remove { place: NameInDir, is_directory: bool },
     /// Renames `from` to `to`. `known` is the inode at the old name, as far as this mount knows. Answers
     /// `Changed`.
     Rename { from: NameInDir, known: Option<InodeId>, to: NameInDir, how: Renaming },
-    /// Answers `Done`.
+    /// Changes an inode's attributes. Answers `Done`.
     SetAttributes { inode: InodeId, changes: Changes },
-    /// Answers `Done`, or refuses if `when` does not hold.
+    /// Sets an extended attribute. Answers `Done`, or refuses if the condition `when` is not met.
     SetXattr { inode: InodeId, name: Bytes, value: Bytes, when: When },
-    /// Answers `Done`, or ENODATA if the inode has no such attribute.
+    /// Removes an extended attribute. Answers `Done`, or ENODATA if the inode has no such attribute.
     RemoveXattr { inode: InodeId, name: Bytes },
-    /// Answers `Done`.
+    /// Sets or removes an ACL. Answers `Done`.
     SetAcl { inode: InodeId, change: AclChange },
     /// Creates the device 0:0 at the old name of a rename, which overlayfs uses to hide that name in its
     /// lower layers. Answers `Changed`.
@@ -388,7 +390,7 @@ pub struct Past {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Page {
     pub entries: Vec<Listed>,
-    /// No names follow. A page without entries is always the last.
+    /// Whether this is the last page. A page without entries is always the last.
     pub ended: bool,
 }
 
@@ -434,7 +436,7 @@ pub enum Event {
     /// with the last published version as its inode.
     Written {
         node: NodeId,
-        /// [`Writable::first`]
+        /// The handle that first opened the file for writing ([`Writable::first`]).
         first: HandleId,
         found: InodeInfo,
         is_named: bool,
@@ -456,15 +458,15 @@ pub enum Output {
     Ask { id: RequestId, question: Box<Question> },
     /// Closes the file that was opened for reading under this handle.
     Close(HandleId),
-    /// A handle for writing is closed. Ends with [`Event::Released`].
+    /// Reports that a writable handle was closed. Completion is reported as [`Event::Released`].
     Release { node: NodeId, handle: HandleId },
     /// The last handle of a file that was open for writing has been closed.
     Ended {
         node: NodeId,
-        /// [`Writable::first`]
+        /// The handle that first opened the file for writing ([`Writable::first`]).
         first: HandleId,
     },
-    /// Moves an open file on to its newest version, if that has only grown.
+    /// Switches an open file to its newest version, if the file has only grown.
     Follow { node: NodeId },
     /// Makes the kernel drop something that it has cached.
     Notice(Notice),
@@ -490,7 +492,7 @@ pub enum Reply {
     Opened(Opened),
     Created(Entry, Opened),
     Data(Bytes),
-    /// The length that the data would have.
+    /// The length of the requested data, without the data itself.
     Length(u32),
     Written(u32),
     Offset(u64),

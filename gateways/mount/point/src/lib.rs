@@ -27,8 +27,8 @@ const HELPER: &str = "fusermount3";
 const USERS_MAX: usize = 5;
 /// Maximum number of symbolic links to follow, the same as the kernel's limit for one path.
 const LINKS_MAX: usize = 40;
-/// How long to wait when probing a mount. The kernel answers immediately for a dead process, but a busy host
-/// may be slow to run the probing thread.
+/// How long to wait when probing whether a mount's process is alive. The kernel answers immediately if the
+/// process is dead, but a busy host may be slow to run the probing thread.
 const DEAD_WITHIN: Duration = Duration::from_secs(5);
 
 /// The reason why a path cannot be used as a mountpoint.
@@ -42,7 +42,7 @@ pub enum Unfit {
     Mounted(u32),
     #[error("another user has mounted something there")]
     MountedByOther,
-    /// A live process has a mount there, but there is no record of which process.
+    /// A live process serves a mount at the mountpoint, but there is no record of which process.
     #[error("a live process has mounted something there; `eggsctl umount` it first")]
     MountedByUnknown,
     #[error(
@@ -147,7 +147,7 @@ fn unmount_as_user(mountpoint: &Path, lazy: bool) -> io::Result<()> {
     }
 }
 
-/// Returns the error for an unprivileged user who cannot mount or unmount because the helper is missing.
+/// Returns the error for an unprivileged user who cannot mount or unmount because `fusermount3` is missing.
 fn without_helper() -> io::Error {
     io::Error::other(format!("{HELPER} is not installed (package fuse3); users other than root need it"))
 }
@@ -158,8 +158,8 @@ pub fn explained(error: io::Error) -> io::Error {
         // The mountpoint existed a moment ago, so the missing file is the device.
         (io::ErrorKind::NotFound, Some(_)) => io::Error::other("this host has no /dev/fuse"),
         (io::ErrorKind::NotFound, None) => without_helper(),
-        // The mountpoint was readable. If mount(2) is refused, it is retried with fusermount3, or the error
-        // has no OS error number.
+        // Permission was denied for the device: the mountpoint was readable, and a refused mount(2) is either
+        // retried with fusermount3 or reported without an OS error number.
         (io::ErrorKind::PermissionDenied, Some(_)) => {
             io::Error::other("cannot open /dev/fuse: permission denied")
         }

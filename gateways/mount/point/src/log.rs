@@ -20,9 +20,8 @@ pub const LOG_BYTES_MAX: u64 = 16 << 20;
 #[derive(Debug)]
 pub struct RotatingLog {
     file: File,
-    /// The file's directory and name. The directory stays open, because its path may later lead into a mount
-    /// of this process. This is `None` for a pipe, a device or a file without a name, which are never
-    /// rotated.
+    /// The file's directory and name. The directory is kept open, because its path may later lead into a
+    /// mount of this process. `None` for a pipe, a device or a file without a name, which are never rotated.
     place: Option<(OwnedFd, OsString)>,
 }
 
@@ -53,8 +52,8 @@ impl RotatingLog {
     fn rotate_if_long(&mut self) -> io::Result<bool> {
         let Some((directory, name)) = &self.place else { return Ok(false) };
         let open = self.file.metadata()?;
-        // The lock keeps a second process from renaming the new file over the old one. No writer waits for
-        // it.
+        // The file lock keeps a second process from rotating again, which would rename the new log over the
+        // old one. No writer waits for the lock.
         if open.len() <= LOG_BYTES_MAX || self.file.try_lock().is_err() {
             return Ok(false);
         }

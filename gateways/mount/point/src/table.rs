@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 /// The file system type of a cluster mount in the mount table, after the `fuse.` prefix.
 pub const SUBTYPE: &str = "eggsfs";
 
-/// The source of a dead mount that protects a mountpoint while nothing else is mounted there.
+/// The source name of a guard mount: a mount without a process, which protects a mountpoint while nothing
+/// else is mounted there.
 pub const GUARD: &str = "eggsfs-guard";
 
 /// A mount of this host, of any kind.
@@ -20,24 +21,24 @@ pub struct Mounted {
     /// The mount source. For EggsFS mounts this is `HOST:PORT:/PATH`.
     pub source: String,
     pub read_only: bool,
-    /// The user who mounted it, for EggsFS mounts.
+    /// The user who created the mount. Known only for EggsFS mounts.
     pub user: Option<u32>,
     kind: String,
     device: String,
 }
 
 impl Mounted {
-    /// Whether it is a directory of an EggsFS cluster.
+    /// Returns whether this is a mount of an EggsFS cluster.
     pub fn is_ours(&self) -> bool {
         self.is_fuse(SUBTYPE)
     }
 
-    /// Whether it only protects the mountpoint: see [`GUARD`].
+    /// Returns whether this mount only protects the mountpoint. See [`GUARD`].
     pub fn is_guard(&self) -> bool {
         self.is_ours() && self.source == GUARD
     }
 
-    /// Whether its type is `fuse.SUBTYPE`.
+    /// Returns whether the mount's file system type is `fuse.SUBTYPE`.
     pub fn is_fuse(&self, subtype: &str) -> bool {
         self.kind.strip_prefix("fuse.") == Some(subtype)
     }
@@ -47,20 +48,21 @@ impl Mounted {
         &self.device
     }
 
-    /// Returns whether the mount belongs to the connection that got this device number. A guard never does,
-    /// but may be given the same number after that connection has ended.
+    /// Returns whether the mount belongs to the FUSE connection that got this device number. A guard mount,
+    /// which only protects the mountpoint, never does, but may be given the same number after that connection
+    /// has ended.
     #[doc(hidden)]
     pub fn is_of_connection(&self, device: &str) -> bool {
         self.device == device && !self.is_guard()
     }
 
-    /// Returns whether systemd mounts something there on first access.
+    /// Returns whether systemd mounts something at this mountpoint on first access.
     pub(crate) fn is_automount(&self) -> bool {
         self.kind == "autofs"
     }
 
-    /// Returns whether the current user mounted it. For other users' mounts, this process cannot tell whether
-    /// their processes are alive.
+    /// Returns whether the current user created the mount. For another user's mount, this process cannot tell
+    /// whether the mount's process is alive.
     pub fn is_of_this_user(&self) -> bool {
         self.user == Some(rustix::process::geteuid().as_raw())
     }

@@ -64,7 +64,7 @@ fn refusal(refusal: Refusal) -> Errno {
         Refusal::InvalidName | Refusal::Invalid | Refusal::Loop => Errno::INVAL,
         Refusal::NameTooLong => Errno::NAMETOOLONG,
         Refusal::TooLarge => Errno::FBIG,
-        // The kernel looks the path up again.
+        // ESTALE makes the kernel look the path up again.
         Refusal::Changed => Errno::STALE,
         Refusal::Busy | Refusal::IsRoot => Errno::BUSY,
         Refusal::NoAttribute => Errno::NODATA,
@@ -83,8 +83,8 @@ pub(crate) fn leads_nowhere(error: &ClientError) -> bool {
     )
 }
 
-/// Like [`leads_nowhere`], but also true for paths outside the user's grants. Above those grants, a missing
-/// name is refused like one that belongs to someone else.
+/// Like [`leads_nowhere`], but also true for paths outside the user's grants. In the ancestors of granted
+/// directories, a missing name is refused in the same way as a name that belongs to someone else.
 pub(crate) fn is_out_of_reach(error: &ClientError) -> bool {
     leads_nowhere(error) || error.is_outside_grants()
 }

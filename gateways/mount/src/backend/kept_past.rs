@@ -1,8 +1,8 @@
 //! Caches answers about history, which never change: directory pages, opened files, and the root at an
 //! instant.
 //!
-//! The kernel caches historical names, missing names, attributes, links and contents itself, but it cannot
-//! cache these.
+//! The kernel itself caches historical names, missing names, attributes, links and contents, but it cannot
+//! cache the answers listed above.
 //!
 //! History becomes unavailable after a purge or the end of a grant, but a purge never removes what a snapshot
 //! contains. A cached answer is therefore reused only while the registry lists a snapshot that contains it,
@@ -22,15 +22,15 @@ use parking_lot::Mutex;
 
 /// Lifetime of a cached answer. After this time, an opened file needs a new keep-alive.
 const KEPT_FOR: Duration = Duration::from_secs(HOLD.as_secs() / 2);
-/// The end of a snapshot or a grant takes effect within this time. The snapshots are listed again after half
-/// of it.
+/// The removal of a snapshot or a grant takes effect on cached history within this time. The snapshots are
+/// listed again after half this time.
 const SNAPSHOTS_TRUSTED_FOR: Duration = Duration::from_secs(4);
 /// Memory budgets (MT-12).
 const PAGES_BYTES_MAX: usize = 64 << 20;
 const FILES_BYTES_MAX: usize = 128 << 20;
 const ROOTS_BYTES_MAX: usize = 1 << 20;
-/// Approximate size of a page entry, excluding its name and extended attributes, and, below, of any other
-/// answer.
+/// Approximate memory size of a page entry, excluding its name and extended attributes, and of any other
+/// cached answer.
 const ENTRY_BYTES: usize = 320;
 const ANSWER_BYTES: usize = 1024;
 
@@ -96,7 +96,8 @@ async fn list_snapshots(client: Client, snapshots: Arc<Mutex<Snapshots>>, asked_
     match answer {
         Ok(all) => {
             let mut before = std::mem::take(&mut snapshots.listed);
-            // A snapshot above several grants stays listed when one of them ends.
+            // If the user's rights have changed, treat all snapshots as newly listed. A snapshot above
+            // several granted directories stays listed when one of the grants ends.
             let rights = client.rights_version();
             if std::mem::replace(&mut snapshots.rights, rights) != rights {
                 before.values_mut().for_each(|since| *since = Instant::now());
@@ -178,9 +179,10 @@ impl MountHistoryCache {
         let bytes = |listed: &Listed| {
             ENTRY_BYTES + listed.name.len() + listed.found.as_ref().map_or(0, |found| bytes_of(&found.xattrs))
         };
-        // Remove the page with attributes, which would be found first even if it is no longer usable.
+        // Remove the cached variant of this page that includes attributes, because a lookup would find it
+        // first even if it is no longer usable.
         self.pages.0.lock().remove(&PageKey { plus: true, ..key.clone() });
-        // Copy the name, because it shares the buffer of the previous page.
+        // Copy the name, because the original would keep the buffer of the previous page in memory.
         let key = PageKey { after: Bytes::copy_from_slice(&key.after), ..key };
         self.pages.insert(key, page.clone(), page.entries.iter().map(bytes).sum());
     }

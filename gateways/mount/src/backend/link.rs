@@ -20,13 +20,14 @@ impl RunningMount {
                 self.names().move_to_anchor(node, links);
                 true
             }
-            // The next publication will find out.
+            // The file's next publication will find out whether it has hard links.
             Err(error) => error.refusal().is_none(),
         }
     }
 
-    /// Call this before a file with a writer loses a name. If a link to the file is still queued, the link
-    /// and the removal would be merged into a move, and the writer would consider the file removed.
+    /// Makes sure that the mount knows a file's hard links. Call this before a file that is being written
+    /// loses a name. Otherwise a link that is still queued and the removal would be merged into a move, and
+    /// the writer would consider the file removed.
     pub async fn settle_links(&self, node: Option<NodeId>) {
         let Some(node) = node.filter(|_| self.writable.shared.durable == Durable::AtSync) else { return };
         let may_be_linked = self.names().is_open_with_unseen_link(node);
@@ -35,7 +36,7 @@ impl RunningMount {
         }
     }
 
-    /// Makes a [`Call::Link`](eggs_mount_core::Call::Link).
+    /// Creates a hard link, for a [`Call::Link`](eggs_mount_core::Call::Link).
     pub(super) async fn hard_link(
         &self,
         node: NodeId,
@@ -52,7 +53,8 @@ impl RunningMount {
         if !old.allows_hard_links() || !new.allows_hard_links() {
             return Err(Errno::PERM.into());
         }
-        // Many programs commit a file by linking it, so the new name must have everything that was written.
+        // Many programs commit a file by linking it, so everything that was written must be visible under the
+        // new name.
         let _pause = match self.writable.get(node) {
             Some(file) => {
                 file.sync().await?;
@@ -60,7 +62,8 @@ impl RunningMount {
             }
             None => None,
         };
-        // Most such files lose the old name next, so their anchor is not fetched.
+        // Most closed files that get their first hard link lose the old name next, so do not fetch the link's
+        // hidden directory (anchor).
         let is_plain = self.names().is_closed_plain_file(node);
         if is_plain && let Some(at) = old.queue_link((&from.name, known.0), &new, &to.name).await? {
             return Ok(Answer::Changed(Some(at)));

@@ -1,4 +1,4 @@
-//! Renames into another area (ADR 0058).
+//! Renames into another access area, that is, a tree with different grants (ADR 0058).
 //!
 //! After `EXDEV`, mv(1) copies a tree without its settings and removes the original. The mount therefore
 //! returns `EXDEV` only if the tree has no settings. It moves any other tree itself, as `eggsctl mv` does.
@@ -13,12 +13,13 @@ use eggs_trees::{ClusterPath, Trees};
 use super::errors::{MountCallError, errno};
 use crate::dispatch::RunningMount;
 
-/// The kernel rounds the lifetime of an entry up to its timer ticks.
+/// Extra wait for a cached entry to expire, because the kernel rounds the entry's lifetime up to its timer
+/// ticks.
 const KERNEL_TICKS: Duration = Duration::from_millis(50);
-/// If `--meta-ttl` is longer than this, a rename does not wait for the entry to expire.
+/// If `--meta-ttl` is longer than this, a rename does not wait for the kernel's cached entry to expire.
 const EXPIRY_WAIT_MAX: Duration = Duration::from_secs(5);
-/// The kernel sends RELEASE after close(2) has returned. A file counts as open if that does not come within
-/// this time.
+/// How long to wait for RELEASE, which the kernel sends after close(2) has returned. If none arrives within
+/// this time, the file counts as open.
 const RELEASE_WAIT_MAX: Duration = Duration::from_secs(2);
 const RELEASE_POLL: Duration = Duration::from_millis(10);
 
@@ -39,7 +40,8 @@ impl RunningMount {
         let target = self.cluster_path(to).await?;
         let replaces = how == Renaming::Replace && self.has_empty_directory(to).await?;
         self.publish_below(from).await?;
-        // The request of a killed program is answered early.
+        // The move is no longer wanted once its request has been answered, which happens early if the program
+        // is killed.
         let is_wanted = || self.waiting.contains(id);
         if let Err(error) = Trees::new(client).rename_across(&source, &target, replaces, &is_wanted).await {
             self.error_log.note("move to another area", &source.to_string(), &error);
@@ -67,9 +69,10 @@ impl RunningMount {
         }
     }
 
-    /// Makes the kernel drop its entry for the new name. The kernel attaches the new name to the original's
-    /// node, and finds the copy only once that entry has expired. A notice takes effect only after the rename
-    /// has returned, so the program's next call may overtake it.
+    /// Makes the kernel drop its cached entry for the new name, after a rename that was done by copying. The
+    /// kernel attaches the new name to the original's node, and finds the copy only once that entry has
+    /// expired. An invalidation notice takes effect only after the rename has returned, so the program's next
+    /// call may overtake it.
     async fn expire_entry(&self, place: &NameInDir) {
         let believed = self.names().believed();
         let parent = self.names().node_of(place.directory);
@@ -113,8 +116,8 @@ impl RunningMount {
     }
 }
 
-/// Maps a failed move to an error number. Never returns `EXDEV`, after which mv(1) would continue without the
-/// settings.
+/// Maps a failed move to an error number. Never returns `EXDEV`, after which mv(1) would copy the tree
+/// without its settings.
 fn errno_of_move(error: &eggs_trees::Error) -> Errno {
     match error.client_error() {
         Some(cause) if cause.is_other_area() => Errno::BUSY,

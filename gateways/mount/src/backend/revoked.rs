@@ -20,8 +20,8 @@ use crate::dispatch::RunningMount;
 
 const READ: u32 = 0o4;
 const SEARCH: u32 = 0o1;
-/// How long directory permissions are cached, and so how soon a `chmod` applies to history. A walk through a
-/// snapshot asks about the same directories for each file.
+/// How long directory permissions are cached, and so how soon a `chmod` applies to history. They are cached
+/// because a walk through a snapshot checks the same directories for each file.
 const REMEMBERED_FOR: Duration = Duration::from_secs(1);
 const REMEMBERED_MAX: usize = 4096;
 
@@ -34,7 +34,7 @@ pub(crate) struct HistoryReader {
 #[derive(Debug, Clone)]
 struct InodeAccessInfo {
     inode: InodeId,
-    /// Null for a file, and for a removed directory.
+    /// The parent directory. Null for a file, and for a removed directory.
     parent: InodeId,
     protection: InodePermissions,
 }
@@ -44,7 +44,7 @@ struct InodeAccessInfo {
 pub(crate) struct Protections(Mutex<HashMap<(InodeId, Bytes), (Instant, InodeAccessInfo)>>);
 
 impl RunningMount {
-    /// Returns whether a reader has lost access to the last inode of the path `way` since an instant.
+    /// Returns whether a reader has lost access, since the instant `at`, to the last inode of the path `way`.
     pub async fn is_revoked(
         &self,
         reader: &HistoryReader,
@@ -71,8 +71,8 @@ impl RunningMount {
                 }
             }
             found.retain(|seen| seen.inode.kind() == inode.kind());
-            // If the historical permissions deny access too, the kernel has admitted the program through a
-            // capability or a group that is not known here.
+            // Refuse only if the historical permissions allow access. If they deny it too, the kernel must
+            // have admitted the program through a capability or a group that is not known here.
             if found.iter().any(denies)
                 && !denies(&self.protected(self.cluster.client.at(at).stat_inode(*inode).await?))
             {
@@ -107,7 +107,8 @@ impl RunningMount {
         Ok(None)
     }
 
-    /// Whether an inode was moved from `parent` to a directory that the reader cannot reach from the `top`.
+    /// Returns whether an inode was moved from `parent` to a directory that the reader cannot reach from the
+    /// directory `top`.
     async fn was_moved_out_of_reach(
         &self,
         reader: &HistoryReader,

@@ -1,7 +1,7 @@
 //! Finds the directory that the mountpoint shows.
 //!
-//! That is the directory at the mounted path. While that path does not exist, the mount follows its last
-//! directory.
+//! Normally this is the directory at the mounted path. While that path does not exist, the mount keeps
+//! showing the last such directory, wherever it has been moved.
 
 use bytes::Bytes;
 use eggs_client::internal::Internal;
@@ -27,7 +27,7 @@ impl MountedCluster {
             Err(error) if error.is_not_found() || error.is_outside_grants() => None,
             moved => moved?,
         };
-        // Do not treat an ended grant as a move.
+        // If the user's grant has ended, do not conclude that the mounted directory has moved.
         if nowhere.is_outside_grants() && !self.is_granted(moved.as_ref()).await? {
             return Err(nowhere);
         }
@@ -41,8 +41,8 @@ impl MountedCluster {
         moved.ok_or(nowhere)
     }
 
-    /// Looks for the mounted directory again if the last one was removed. Otherwise no path is resolved,
-    /// since that would recall delegations.
+    /// Resolves the mounted path again if the directory that the mount showed was removed. Otherwise no path
+    /// is resolved, since that would recall delegations.
     pub async fn notice_removal(&self) -> Result<(), ClientError> {
         let shown = *self.shown.borrow();
         let is_removed = match shown.directory {

@@ -22,8 +22,9 @@ struct CachedSpace {
 }
 
 impl SpaceCache {
-    /// The space for files with these policies. However many programs ask, the registry is asked once in
-    /// [`SPACE_TTL`]. For a user without a role, only what the user may read below `root` counts as used.
+    /// Returns the space for files with these policies. However many programs ask, the registry is asked once
+    /// per [`SPACE_TTL`]. For a user without a cluster-wide role, only what the user may read below `root`
+    /// counts as used.
     pub async fn get(&self, client: &Client, root: InodeId, policies: &Policies) -> Result<Space> {
         let mut known = self.0.lock().await;
         if known.asked_at.is_none_or(|asked_at| asked_at.elapsed() >= SPACE_TTL) {

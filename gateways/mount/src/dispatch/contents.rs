@@ -22,7 +22,7 @@ impl RunningMount {
     /// Handles a request about the contents of a file that is open under a handle.
     pub fn ask_file(self: &Arc<Self>, open: (NodeId, HandleId), request: FileRequest, responder: Responder) {
         if self.locks().is_lost(open.1) {
-            // SQLite reports EIO of a read as a damaged database.
+            // Fail reads with ESTALE, because SQLite reports EIO from a read as a damaged database.
             return responder.send(Err(if matches!(request, FileRequest::Read { .. }) {
                 Errno::STALE
             } else {
@@ -34,7 +34,8 @@ impl RunningMount {
             (None, request @ (FileRequest::Read { .. } | FileRequest::Seek { .. })) => {
                 self.ask_reader(open, request, responder);
             }
-            // There is nothing to store, unless the file's writer was cut off.
+            // The file has no changes to store. The request still fails if the file's writer was stopped
+            // because the mount is ending.
             (None, request @ (FileRequest::Flush | FileRequest::Sync)) => {
                 match self.writable.check_not_cut_off() {
                     Ok(()) if request == FileRequest::Sync => self.ask_sync(open.0, responder),
@@ -65,7 +66,7 @@ impl RunningMount {
             let answer = match request {
                 FileRequest::Read { offset, length } => file.read(offset, length).await.map(Reply::Data),
                 FileRequest::Write { offset, data, kind, removes_setid } => {
-                    // The kernel sends 1 MiB at a time.
+                    // The length fits in 32 bits, because the kernel sends at most 1 MiB at a time.
                     let length = data.len() as u32;
                     let written = async {
                         if removes_setid {
@@ -120,7 +121,7 @@ impl RunningMount {
         });
     }
 
-    /// Answers a request that waits, unless it has been answered.
+    /// Answers a waiting request, unless it has already been answered.
     pub fn respond(&self, id: RequestId, answer: Result<Reply, Errno>) {
         if let Some(waiter) = self.waiting.take(id) {
             waiter.responder.send(answer);
@@ -140,7 +141,7 @@ impl RunningMount {
         }
     }
 
-    /// Answers from a file that no program of this host writes.
+    /// Answers a request about a file that no program on this host is writing.
     fn ask_reader(
         self: &Arc<Self>,
         (node, handle): (NodeId, HandleId),

@@ -25,7 +25,7 @@ const HOLD_INTERVAL: Duration = Duration::from_secs(600);
 /// The signal mask bit of SIGKILL, into which the kernel turns every fatal signal.
 const KILLED: u64 = 1 << 8;
 
-/// Runs until the mount is gone.
+/// Fails overdue requests and the requests of killed programs. Runs until the mount is dropped.
 pub(crate) async fn enforce_deadlines(mount: Weak<RunningMount>) {
     let killed = look_for_killed(mount.clone());
     let mut held_at = Instant::now();

@@ -33,8 +33,8 @@ impl NfsExport {
         NfsExport { observations, inside: Mutex::default() }
     }
 
-    /// Returns whether a directory is below the root. An anchor does not count, because it does not say where
-    /// the names of its hard-linked file are.
+    /// Returns whether a directory is below the mount's root. The hidden directory of a hard-linked file
+    /// (anchor) does not count, because it does not say where the file's names are.
     pub async fn has(&self, mount: &RunningMount, directory: InodeId) -> Result<bool, ClientError> {
         let root = mount.names().directory_for_space(NodeId::ROOT);
         let believed = mount.names().believed();
@@ -66,8 +66,8 @@ fn stale_if_gone(error: &ClientError) -> Errno {
 struct HandleResolver<'a> {
     mount: &'a RunningMount,
     export: &'a NfsExport,
-    /// Whether the kernel has asked for a node that it does not have, so that it counts only the lookup in
-    /// the reply.
+    /// Whether the kernel has asked for a node that it does not know. The kernel then counts only the one
+    /// lookup in the reply.
     is_new_to_kernel: bool,
     /// False during a truncation, when the kernel cannot drop pages.
     may_drop_pages: bool,
@@ -175,7 +175,8 @@ impl HandleResolver<'_> {
             mount.refresh(node).await?;
         }
         let now = mount.names().found_again(node, name, found(described), asked);
-        // Otherwise the kernel has the node from an earlier process, and will forget that lookup itself.
+        // Record the extra lookup count so that it is released later. The exception is a node that the kernel
+        // got from an earlier mount process: the kernel will forget that lookup itself.
         if self.is_new_to_kernel || before.is_some() || now != node {
             self.borrowed.push(now);
         }

@@ -57,8 +57,8 @@ impl RunningMount {
         Ok(())
     }
 
-    /// Adopts a directory and those above it, from the top. Adopts nothing that was removed or has left the
-    /// mounted directory.
+    /// Creates nodes for a directory and its ancestors, from the top down. Creates none if the directory was
+    /// removed or is no longer below the mounted directory.
     async fn adopt_in_place(&self, mut here: Metadata) -> Result<(), ClientError> {
         let client = &self.cluster.client;
         let mut lineage = Lineage::of(here.inode);

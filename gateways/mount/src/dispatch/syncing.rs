@@ -12,10 +12,11 @@ use crate::backend::errors::errno;
 use crate::dispatch::{RunningMount, WRITE_TIMEOUT};
 use crate::kernel::Responder;
 
-/// Maximum number of lost names kept for `umount`. The log has all of them.
+/// Maximum number of paths with lost changes that are remembered for `umount` to report. The log has all of
+/// them.
 const LOST_MAX: usize = 1024;
-/// Delay before a failure is reported. Reporting it allows removals again, so removals by other programs that
-/// have waited for the same queue must be refused first.
+/// Delay before the failure of a queued change is reported. Reporting it allows removals again, so removals
+/// by other programs that have waited for the same queue must be refused first.
 const REPORT_DELAY: Duration = Duration::from_secs(1);
 
 /// Changes that were acknowledged and later refused.
@@ -53,8 +54,8 @@ impl RunningMount {
     }
 
     pub fn note_late_failures(&self) {
-        // Locked first, so no fsync succeeds while another thread has taken a failure and not yet recorded
-        // it.
+        // Take the lock first, so that no fsync succeeds while another thread has fetched a failure and not
+        // yet recorded it.
         let mut late = self.late.lock();
         for LateFailure { directory, name, error, buried_as, buried_in, .. } in
             self.cluster.client.late_failures_unacknowledged()

@@ -66,7 +66,7 @@ impl PendingKernelRequests {
         self.waiters.lock().len()
     }
 
-    /// Takes the requests whose deadline has passed.
+    /// Removes and returns the requests whose deadline has passed.
     pub fn overdue(&self, now: Instant) -> Vec<PendingKernelRequest> {
         let mut waiters = self.waiters.lock();
         waiters.extract_if(.., |_, waiter| waiter.until <= now).map(|(_, waiter)| waiter).collect()

@@ -21,7 +21,8 @@ use rustix::mount::MountFlags;
 use super::init::{Offer, WRITE_BYTES};
 use crate::options::Options;
 
-/// Maximum size of the notes, which contain registry addresses, a path and some numbers.
+/// Maximum size of the notes that are passed to the next mount process. They contain registry addresses, a
+/// path and some numbers.
 const NOTES_BYTES_MAX: usize = 64 << 10;
 /// The kernel only hands a request to a buffer that is large enough for the longest write and its headers.
 const REQUEST_BYTES_MAX: usize = 2 * WRITE_BYTES as usize;
@@ -35,13 +36,14 @@ pub(crate) struct FuseConnection {
     /// An in-memory file with `INCARNATION MINOR FLAGS NUMBER TERMS`, as described by the other fields. Only
     /// the first word ever changes.
     notes: File,
-    /// The incarnation of the last process that has answered requests.
+    /// The sequence number (incarnation) of the last mount process that has answered requests on this
+    /// connection.
     pub incarnation: Incarnation,
     pub offer: Offer,
-    /// The device number of its mounts.
+    /// The device number of the connection's mounts.
     pub number: String,
-    /// A description of what was mounted and with which options. A process with different terms cannot use
-    /// the connection.
+    /// A description of what was mounted and with which options. A process whose own description differs
+    /// cannot take over the connection.
     pub terms: String,
 }
 
@@ -82,7 +84,8 @@ impl FuseConnection {
         [self.device.as_fd(), self.notes.as_fd()]
     }
 
-    /// Records a new incarnation. Must be called before the process gives the kernel any number.
+    /// Records the sequence number (incarnation) of a new mount process. Must be called before that process
+    /// gives the kernel any node number or handle.
     pub fn begin_incarnation(&mut self, incarnation: Incarnation) -> io::Result<()> {
         self.incarnation = incarnation;
         self.notes.write_all_at(format!("{:05}", incarnation.0).as_bytes(), 0)
@@ -120,7 +123,7 @@ impl FuseConnection {
         Ok(clone)
     }
 
-    /// Ends the requests that wait for a process with ECONNABORTED, because none will come soon.
+    /// Fails the unread requests with ECONNABORTED, because no mount process will start soon to answer them.
     pub fn refuse_unread(&self) {
         if !self.has_unread() {
             return;
@@ -131,8 +134,8 @@ impl FuseConnection {
         tracing::warn!(count, "no process serves the mount, so requests are refused");
     }
 
-    /// Mounts a connection again that only copies of its mount have kept alive. This needs Linux 5.15 and
-    /// permission to call mount(2).
+    /// Remounts a connection that has stayed alive only through copies of its mount. This needs Linux 5.15
+    /// and permission to call mount(2).
     pub fn mount_again(&self, mountpoint: &Path, options: &Options) -> io::Result<()> {
         let mut flags = MountFlags::NOSUID | MountFlags::NODEV;
         flags.set(MountFlags::RDONLY, options.read_only);

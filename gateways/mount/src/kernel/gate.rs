@@ -11,8 +11,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use super::session::threads;
 
-/// An extended attribute that no file has. In this namespace, the kernel asks for it without checking
-/// permissions first.
+/// The name of an extended attribute that no file has, used to wake the threads that read requests. The
+/// kernel forwards a request for a `system.` attribute without checking permissions first.
 pub(super) const WAKE: &str = "system.eggs.wake";
 
 #[derive(Debug, Default)]
@@ -23,7 +23,7 @@ pub(crate) struct RequestReaderGate {
 }
 
 impl RequestReaderGate {
-    /// Makes the gate close after the next request that leaves the mount unused.
+    /// Makes the threads stop reading requests after the next request that leaves the mount unused.
     pub fn close_when_unused(&self) {
         self.is_closing.store(true, Ordering::SeqCst);
     }
@@ -40,7 +40,8 @@ impl RequestReaderGate {
         self.stopped.load(Ordering::SeqCst) >= threads()
     }
 
-    /// Parks the calling thread forever if the gate is closed. The thread must not hold any locks.
+    /// Parks the calling thread forever if this process has stopped reading requests (the gate is closed).
+    /// The thread must not hold any locks.
     pub(super) fn pass(&self, is_unused: impl FnOnce() -> bool) {
         if !self.is_closing.load(Ordering::SeqCst) || !(self.is_closed() || is_unused()) {
             return;
@@ -52,8 +53,9 @@ impl RequestReaderGate {
         }
     }
 
-    /// Sends requests to this process's own mount until one stays unread. The thread that waits for it has no
-    /// descriptors, so it does not keep the process from dying (MT-18).
+    /// Wakes the idle request-reading threads, by sending requests to this process's own mount until one
+    /// stays unread. The thread that waits for that request has no descriptors, so it does not keep the
+    /// process from dying (MT-18).
     pub fn wake_readers(mountpoint: &Path) {
         let Ok(place) = CString::new(mountpoint.as_os_str().as_bytes()) else { return };
         let count = threads();

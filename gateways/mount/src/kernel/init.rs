@@ -14,19 +14,21 @@ const WANTED: [InitFlags; 12] = [
     InitFlags::FUSE_DO_READDIRPLUS,
     InitFlags::FUSE_READDIRPLUS_AUTO,
     InitFlags::FUSE_PARALLEL_DIROPS,
-    // The mount knows which version the cached pages belong to. Without this flag, the kernel would drop them
-    // on every stat of a file that is being written.
+    // The mount invalidates cached pages itself, since it knows which version they belong to. Without this
+    // flag, the kernel would drop them on every stat of a file that is being written.
     InitFlags::FUSE_EXPLICIT_INVAL_DATA,
     // A link's target never changes, because a different link is a different node.
     InitFlags::FUSE_CACHE_SYMLINKS,
-    // Truncation comes with the open that asks for it.
+    // Receive `O_TRUNC` with the open, rather than as a separate truncation.
     InitFlags::FUSE_ATOMIC_O_TRUNC,
     InitFlags::FUSE_ASYNC_DIO,
     // This flag stops each write(2) from first asking for `security.capability`. The kernel says when setuid
-    // and setgid bits must be cleared, and gives no further hint about capabilities: a write removes them.
+    // and setgid bits must be cleared, but says nothing about file capabilities, so every write removes
+    // those.
     InitFlags::FUSE_HANDLE_KILLPRIV_V2,
     InitFlags::FUSE_ABORT_ERROR,
-    // The kernel checks ACLs. The mount applies the umask, because a default ACL takes its place.
+    // The kernel checks ACLs. The mount applies the umask itself, because a directory's default ACL replaces
+    // the umask.
     InitFlags::FUSE_POSIX_ACL,
     InitFlags::FUSE_DONT_MASK,
     // Id mapping is only available for mounts that other users may access.
@@ -63,7 +65,8 @@ impl Offer {
         self.minor >= 34
     }
 
-    /// Whether the kernel can be told to look a name up again without dropping it. Linux says so since 6.5.
+    /// Returns whether the kernel can be told to look a name up again without dropping it. Linux advertises
+    /// this since 6.5.
     pub(super) fn can_expire_names(self) -> bool {
         let is_hidden = std::env::var_os("EGGS_TEST_NO_EXPIRE_ONLY").is_some();
         self.flags & InitFlags::FUSE_HAS_EXPIRE_ONLY.bits() != 0 && !is_hidden
@@ -101,7 +104,7 @@ pub(super) fn negotiate(config: &mut KernelConfig, locks: bool, more: MoreOption
             tracing::debug!(?refused, "the kernel lacks a capability");
         }
     }
-    // Both are within the limits that fuser checks.
+    // Ignore the results, because both values are within the limits that fuser checks.
     let _ = config.set_max_write(WRITE_BYTES);
     let _ = config.set_max_background(BACKGROUND_REQUESTS_MAX);
     Offer { minor: config.kernel_abi().1, flags: config.capabilities().bits() }

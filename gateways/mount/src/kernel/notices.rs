@@ -15,16 +15,16 @@ use eggs_mount_core::{NodeId, Notice};
 
 use crate::kernel::{Notifier, Session};
 
-/// Maximum number of queued name notices. Further ones are dropped, which is safe because they only save
-/// memory or come a second before the kernel would ask by itself.
+/// Maximum number of queued name invalidations. Further ones are dropped, which is safe: each only saves
+/// memory, or comes a second before the kernel would revalidate the name by itself.
 const NOTICES_MAX: usize = 1024;
 
 type Job = Box<dyn FnOnce(&Notifier) + Send>;
 
-/// A way to make the kernel ask again after the grant of a lock.
+/// A way to invalidate the kernel's cached name or attributes after the cluster has granted a lock.
 #[derive(Debug)]
 pub(crate) enum Invalidation {
-    /// The kernel looks the name up again at its next use. It needs [`Notices::can_expire_names`].
+    /// The kernel looks the name up again at its next use. Requires [`Notices::can_expire_names`].
     Expire { parent: NodeId, name: Bytes },
     /// The kernel drops the name. That detaches the mounts below it, and working directories there lose their
     /// paths.
@@ -43,7 +43,8 @@ pub(crate) struct Notices {
     pages: OnceLock<Sender<Job>>,
     /// The node whose pages are being dropped, or 0.
     dropping: Arc<AtomicU64>,
-    /// Only one caller at a time occupies a blocking thread. The writes that it waits for need the others.
+    /// Ensures that only one caller at a time occupies a blocking thread while waiting for a notice. The
+    /// writes that the notice waits for need the other blocking threads.
     awaiting: tokio::sync::Mutex<()>,
 }
 
@@ -107,9 +108,9 @@ impl Notices {
         let _ = tokio::task::spawn_blocking(move || is_done.recv_timeout(patience)).await;
     }
 
-    /// Returns when the kernel has dropped the attributes of a node, and its pages from an offset on. Changed
-    /// pages are written first. Reads, writes, truncations and fsync must not wait for this, because it may
-    /// wait for them.
+    /// Returns when the kernel has dropped the attributes of a node, and its pages from an offset on. Dirty
+    /// pages are written back first. Reads, writes, truncations and fsync must not wait for this call,
+    /// because the kernel may wait for them before it drops the pages.
     pub async fn drop_pages(&self, node: NodeId, from: Option<u64>) {
         let (done, is_done) = channel();
         self.send_pages(node, from, Some(done));

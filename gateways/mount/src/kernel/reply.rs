@@ -1,5 +1,5 @@
-//! Replies to the kernel, and the metrics of requests. A reply that is dropped is answered EIO, and logged,
-//! by `fuser` (MT-9).
+//! Replies to the kernel, and request metrics. If a reply object is dropped unsent, `fuser` answers the
+//! request with EIO and logs that (MT-9).
 
 use std::ffi::OsStr;
 use std::io::IoSlice;
@@ -49,8 +49,8 @@ pub(crate) struct Responder {
 impl Responder {
     /// Answers the request.
     pub fn send(self, mut reply: Result<Reply, Errno>) {
-        // The kubelet calls `stat` before it unmounts a `subPath`. It goes on after EIO, but after ETIMEDOUT
-        // the pod cannot be deleted.
+        // Report a timed-out `stat` as EIO. The kubelet calls `stat` before it unmounts a `subPath`, and
+        // continues after EIO, but after ETIMEDOUT the pod cannot be deleted.
         let is_stat = matches!(self.slot, FuseReplySlot::Attributes(_) | FuseReplySlot::Statx(_));
         if is_stat && reply.as_ref().err() == Some(&Errno::TIMEDOUT) {
             reply = Err(Errno::IO);
@@ -274,7 +274,7 @@ fn time(time: Time) -> SystemTime {
     system_time(time).unwrap_or(SystemTime::UNIX_EPOCH)
 }
 
-/// Returns attributes in which only the number and the kind are meaningful.
+/// Returns attributes in which only the node number and the file type are meaningful.
 fn nothing(node: NodeId, kind: InodeType) -> FileAttr {
     let epoch = SystemTime::UNIX_EPOCH;
     FileAttr {

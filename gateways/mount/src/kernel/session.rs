@@ -82,10 +82,10 @@ impl Session {
         Ok((Session::run(session, connection, ended)?, can_be_kept))
     }
 
-    /// Answers the requests of a connection that a former process has made.
+    /// Takes over a connection that an earlier mount process has made, and starts answering its requests.
     ///
     /// # Errors
-    /// The device cannot be cloned.
+    /// Fails if the device cannot be cloned.
     pub fn resume(
         mount: Arc<RunningMount>,
         connection: FuseConnection,
@@ -125,8 +125,8 @@ impl Session {
     }
 }
 
-/// Mounts a new connection, and returns its device. Unlike `fuser`, this does not look into the mountpoint,
-/// which may be a dead mount.
+/// Mounts a new connection, and returns its device. Unlike `fuser`, this does not access the mountpoint,
+/// which may be a mount whose process is dead.
 pub(crate) fn mount_device(
     source: &str,
     mountpoint: &Path,
@@ -212,9 +212,9 @@ pub(crate) struct Notifier {
 }
 
 impl Notifier {
-    /// Closes all of the calling thread's descriptors except the device itself. A notice may wait for a
+    /// Closes all of the calling thread's descriptors except the FUSE device itself. A notice may wait for a
     /// request that this process has read, and in older kernels SIGKILL does not end that wait. If the thread
-    /// then kept the clones open, the request would never end (MT-18).
+    /// then kept the clones of the device open, the request would never end (MT-18).
     ///
     /// # Safety
     /// The thread must do nothing afterwards but notify the kernel. It must not even log, or drop the
@@ -243,11 +243,12 @@ impl Notifier {
         self.notifier.expire_entry(INodeNo(parent.0), OsStr::from_bytes(name))
     }
 
-    /// Makes the size that the kernel has cached at least `size`, and drops the other attributes.
+    /// Raises the file size that the kernel has cached to at least `size`, and drops the other cached
+    /// attributes.
     ///
-    /// Only a notice that stores bytes can do that, and the true last byte could overwrite what a program is
-    /// changing. So this notice has its byte at the null address: the kernel raises the size first, and then
-    /// fails with `EFAULT` before it changes a page (ADR 0046).
+    /// Only a notice that stores bytes can raise the size, but storing the file's real last byte could
+    /// overwrite what a program is changing. So this notice takes its byte from the null address: the kernel
+    /// raises the size first, and then fails with `EFAULT` before it changes a page (ADR 0046).
     pub fn raise_size(&self, node: NodeId, size: u64) -> io::Result<()> {
         if let Some(offset) = size.checked_sub(1) {
             let length = size_of::<StoreNotice>();

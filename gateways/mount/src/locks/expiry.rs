@@ -19,8 +19,8 @@ use crate::kernel::notices::Invalidation;
 const LOOKUPS_MAX: usize = 32;
 
 impl RunningMount {
-    /// Makes the kernel look names up again. A busy directory delays that, but for no longer than the kernel
-    /// caches names anyway (MT-8).
+    /// Makes the kernel look names up again. A busy directory can delay this call, but for no longer than the
+    /// kernel caches names anyway (MT-8).
     pub(super) async fn expire_names(&self) -> Result<(), MountCallError> {
         let _turn = self.locks().expiring.lock().await;
         let (invalidations, directories, believed) = self.doubt_names();
@@ -61,8 +61,8 @@ impl RunningMount {
             Err(error) if is_transient(&error) => return Err(error.into()),
             found => found.is_ok_and(|found| found.inode == directory.inode),
         };
-        // If this mount has learned of the change meanwhile, the kernel may have a valid directory under that
-        // name.
+        // Invalidate only the attributes if this mount has meanwhile learned that the directory lost its
+        // name. The kernel may then have a valid directory under that name.
         if has_name || !self.names().is_still_believed(&directory) {
             return Ok(Invalidation::Attributes(directory.node));
         }

@@ -37,8 +37,8 @@ impl RunningMount {
         self.covered(key).last().map_or_else(|| "a closed file".to_owned(), |node| self.path(*node))
     }
 
-    /// Fetches lock tickets. A user with grants needs a ticket to lock a file, which comes with the
-    /// attributes of a version. Returns whether one was found.
+    /// Fetches lock tickets, and returns whether one was found. A user whose rights come from grants needs a
+    /// ticket to lock a file. The ticket comes with the attributes of a version.
     async fn fetch_tickets(&self, key: Key) -> Result<bool, MountCallError> {
         let mut is_found = false;
         for node in self.covered(key) {
@@ -135,8 +135,8 @@ impl RunningMount {
         nodes
     }
 
-    /// Returns the covered files that may have changes made under the lock. Partial writes of other writers
-    /// must not be published (MT-1).
+    /// Returns the files that a lock covers and that may have changes made under the lock. Partial writes of
+    /// other writers must not be published (MT-1).
     fn written_under(&self, key: Key) -> Vec<NodeId> {
         let mut nodes = self.covered(key);
         let last = self.locked_file(key).last_handle;
@@ -153,7 +153,8 @@ impl RunningMount {
                 _ => self.publish_now(node).await,
             };
             match published {
-                // Another host has taken the name, so this is never published.
+                // Ignore ESTALE: another host has removed or reused the file's name, so these changes can
+                // never be published.
                 Ok(()) | Err(Errno::STALE) => {}
                 Err(errno) => return Err(errno),
             }
@@ -168,11 +169,11 @@ impl RunningMount {
         join_all(nodes.into_iter().map(|node| self.refresh(node))).await.into_iter().collect()
     }
 
-    /// Discards the changes made under a lease that has ended. If the range was only cached and not locked,
-    /// programs notice nothing unless they have unpublished writes.
+    /// Discards the changes made under a lease that has ended. If the mount only kept the range locked and no
+    /// program held it, programs notice nothing unless they have unpublished writes.
     async fn discard(self: &Arc<Self>, key: Key, was_locked: bool) -> Result<(), Errno> {
         for node in if was_locked { self.covered(key) } else { self.written_under(key) } {
-            // The fence refuses every publication by now.
+            // The lease has ended, so its fence makes the cluster refuse any publication of changes.
             if was_locked || self.publish_now(node).await.is_err() {
                 self.error_log.note(
                     "lock",
@@ -187,8 +188,8 @@ impl RunningMount {
         Ok(())
     }
 
-    /// Removes a file that a lock covers. A database commits by removing its journal, so a late request must
-    /// not remove the journal of the next holder, and must not be acknowledged.
+    /// Removes a file that a lock covers. A database commits by removing its journal, so a delayed request
+    /// must not remove the journal of the next lock holder, and must not be acknowledged.
     pub async fn remove_covered(&self, place: &NameInDir) -> Result<Option<Time>, MountCallError> {
         let directory = self.cluster.directory(place.directory)?;
         let known = self.names().version_at(place);

@@ -1,8 +1,8 @@
 //! The leases of a mount: one on each shard where it has locks. Each lease has a task that listens for the
 //! lock requests of other hosts.
 //!
-//! A user with several grants has one lease for each area, so that revoking one grant does not end locks in
-//! another (AR-4).
+//! A user with several grants has one lease for each access area (a tree with grants), so that revoking one
+//! grant does not end locks in another area (AR-4).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,14 +19,15 @@ use crate::dispatch::RunningMount;
 
 /// Delay before retrying when the shard has not answered.
 const PAUSE: Duration = Duration::from_millis(500);
-/// An unmount waits this long for the shards. Otherwise the leases expire.
+/// How long an unmount waits for the shards to end the mount's leases. Leases that are not ended in time are
+/// left to expire.
 const END_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(super) struct MountLockLeases {
     holder: String,
     lifetime: Duration,
-    /// The leases on each shard, keyed by area.
+    /// The leases on each shard, keyed by access area.
     by_shard: Vec<Mutex<BTreeMap<u64, Arc<Lease>>>>,
 }
 
@@ -73,7 +74,7 @@ impl RunningMount {
         Ok(slot.get(&area).cloned())
     }
 
-    /// Runs until the lease has ended, or no file needs it.
+    /// Listens for other hosts' lock requests on a lease, until the lease has ended or no file needs it.
     async fn listen(self: Arc<Self>, shard: ShardId, area: u64, lease: Arc<Lease>) {
         let mut seen = 0;
         loop {
@@ -100,7 +101,7 @@ impl RunningMount {
         keys.into_iter().for_each(|key| self.check_lease(key));
     }
 
-    /// Tells the core if the lease of a key has ended.
+    /// Tells the lock core if the lease that a lock key uses has ended.
     pub(super) fn check_lease(self: &Arc<Self>, key: Key) {
         let state = self.locks().state.lock();
         if state.files.get(&key).and_then(|file| file.lease.as_ref()).is_some_and(|lease| lease.has_ended()) {

@@ -1,5 +1,5 @@
-//! The guard: a dead mount underneath the real one (ADR 0072). While no process serves the mountpoint,
-//! programs get `ENOTCONN` there, and can neither see an empty directory nor write to it.
+//! The guard: a mount without a process, underneath the real one (ADR 0072). While no process serves the
+//! mountpoint, programs get `ENOTCONN` there, and can neither see an empty directory nor write to it.
 
 use std::fs::{File, Permissions};
 use std::io;
@@ -13,7 +13,8 @@ use rustix::mount::MountFlags;
 use crate::kernel::mount_device;
 use crate::process::mountpoint::is_left_behind;
 
-/// Puts a guard on a directory, unless it has one. The directory is created if it is missing.
+/// Puts a guard, which is a mount that fails every access, on a directory, unless it has one. The directory
+/// is created if it is missing.
 ///
 /// # Errors
 /// Fails if a live mount is there, or if this process may not call mount(2).
@@ -26,7 +27,8 @@ pub fn guard(mountpoint: &Path) -> Result<PathBuf, Unfit> {
         return Ok(place);
     }
     match check_directory(&place) {
-        // Mount anyway, because otherwise all other programs would write to the directory as well.
+        // Mount even though the directory is not empty, because otherwise all other programs would write to
+        // the underlying directory as well.
         Err(Unfit::NotEmpty) => {
             tracing::warn!(mountpoint = %place.display(), "the mount hides files that were written to the underlying directory");
         }
@@ -45,7 +47,8 @@ pub fn guard(mountpoint: &Path) -> Result<PathBuf, Unfit> {
     Ok(place)
 }
 
-/// Removes the mounts of dead processes down to the guard. Returns whether there is one.
+/// Unmounts the stacked mounts of dead processes, down to the guard mount that protects the mountpoint.
+/// Returns whether there is such a guard.
 pub(crate) fn uncover(place: &Path) -> Result<bool, Unfit> {
     while is_left_behind(place)? {
         if is_guarded(place)? {
@@ -56,13 +59,13 @@ pub(crate) fn uncover(place: &Path) -> Result<bool, Unfit> {
     Ok(false)
 }
 
-/// Returns whether the top mount at a mountpoint is a guard.
+/// Returns whether the top mount at a mountpoint is a guard, which only protects the mountpoint.
 pub(crate) fn is_guarded(place: &Path) -> io::Result<bool> {
     Ok(Mounted::at(place)?.is_some_and(|mounted| mounted.is_guard()))
 }
 
-/// Makes the directory inaccessible and immutable. A guard does not survive a reboot, so this protects the
-/// directory until the next guard is mounted.
+/// Makes the directory inaccessible and immutable. The guard mount on top of it does not survive a reboot, so
+/// this protects the directory until the next guard is mounted.
 fn seal(place: &Path) -> io::Result<()> {
     let directory = File::open(place)?;
     let flags = ioctl_getflags(&directory);

@@ -47,13 +47,14 @@ impl Health {
     }
 }
 
-/// When a check first found unread requests, and how many requests the process had taken by then.
+/// When a health check first found unread kernel requests, and how many requests the process had read by
+/// then.
 #[derive(Debug, Default)]
 struct UnreadRequestBacklog(Option<(Instant, u64)>);
 
 impl UnreadRequestBacklog {
-    /// Returns how long requests have waited while the process read none. `taken` is `None` if no request is
-    /// unread.
+    /// Returns how long requests have waited while the process read none. `taken` is the number of requests
+    /// read so far, or `None` if no request is unread.
     fn age(&mut self, taken: Option<u64>, now: Instant) -> Duration {
         self.0 = taken.map(|taken| self.0.filter(|(_, before)| *before == taken).unwrap_or((now, taken)));
         self.0.map_or(Duration::ZERO, |(since, _)| now.saturating_duration_since(since))

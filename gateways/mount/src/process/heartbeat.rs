@@ -30,7 +30,8 @@ pub(crate) fn first_report(mount: &RunningMount, mountpoint: &Path, options: &Op
     }
 }
 
-/// Returns the root in the last report about this mountpoint, if the registry has one.
+/// Returns the mounted directory that was last reported to the registry for this mountpoint, if the registry
+/// has such a report.
 pub(crate) async fn reported_root(
     client: &Client,
     mountpoint: &Path,
@@ -64,7 +65,8 @@ pub(crate) async fn heartbeat(mount: Arc<RunningMount>, first: MountReport, unmo
     }
 }
 
-/// Keeps the root in the reports current while no program uses the mount. Never returns.
+/// Keeps the mounted directory in the reports to the registry up to date while no program uses the mount.
+/// Never returns.
 async fn watch_root(mount: &RunningMount) {
     loop {
         tokio::time::sleep(MOUNT_HEARTBEAT).await;
@@ -74,7 +76,8 @@ async fn watch_root(mount: &RunningMount) {
     }
 }
 
-/// Keeps the warnings where they can be read without the registry. Never returns.
+/// Copies the mount's warnings to its status file, where they can be read without the registry. Never
+/// returns.
 async fn record_warnings(mount: &RunningMount) {
     let mut changes = mount.writable.shared.warnings.subscribe();
     changes.mark_changed();
@@ -89,8 +92,8 @@ async fn record_warnings(mount: &RunningMount) {
     std::future::pending::<()>().await;
 }
 
-/// Keeps the state of the login in the mount's record. Never returns. The reports to the registry test the
-/// login of an idle mount.
+/// Records in the mount's status file whether the cluster rejects its login. Never returns. If the mount is
+/// idle, its reports to the registry still test the login.
 async fn record_login(mount: &RunningMount) {
     if let Some((record, mut changes)) =
         mount.record.get().zip(Internal(&mount.cluster.client).login_rejection())

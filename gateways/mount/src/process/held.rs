@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 
 use crate::kernel::FuseConnection;
 
-/// Holds at most one connection with the kernel. As long as any process holds it, calls of programs wait
-/// instead of failing.
+/// Keeps at most one FUSE connection to the kernel open. As long as any process keeps the connection open,
+/// programs' calls on the mount wait instead of failing.
 #[derive(Debug, Default)]
 pub struct HeldConnection {
     connection: Mutex<Option<FuseConnection>>,
@@ -30,10 +30,11 @@ impl HeldConnection {
         }
     }
 
-    /// Duplicates the descriptors for another holder. The result is empty if no connection is held.
+    /// Duplicates the connection's descriptors, to pass them to another process. The result is empty if no
+    /// connection is held.
     ///
     /// # Errors
-    /// This process has too many descriptors.
+    /// Fails if this process has too many open descriptors.
     pub fn descriptors(&self) -> io::Result<Vec<OwnedFd>> {
         let held = self.connection.lock();
         let descriptors: Vec<_> = held.iter().flat_map(FuseConnection::descriptors).collect();
@@ -45,12 +46,12 @@ impl HeldConnection {
         self.connection.lock().as_ref().is_some_and(FuseConnection::is_alive)
     }
 
-    /// Whether a process of this supervisor answers the kernel.
+    /// Returns whether a mount process started by this supervisor is answering the kernel.
     pub fn is_served(&self) -> bool {
         self.is_served.load(Ordering::SeqCst)
     }
 
-    /// Ends the calls that wait for a process with `ECONNABORTED`.
+    /// Fails the kernel requests that no mount process has read, with `ECONNABORTED`.
     pub fn refuse_unread(&self) {
         self.connection.lock().iter().for_each(FuseConnection::refuse_unread);
     }

@@ -24,7 +24,7 @@ use tokio::io::Interest;
 /// Message that accompanies a connection's descriptors and asks the service manager to keep them.
 pub(crate) const KEEP: &str = "FDSTORE=1\nFDNAME=eggsfs";
 pub(crate) const LET_GO: &str = "FDSTOREREMOVE=1\nFDNAME=eggsfs";
-/// Number of times a process reports within its hang timeout.
+/// Number of times a mount process reports that it is alive within its hang timeout.
 pub(crate) const REPORTS: u32 = 5;
 /// Minimum hang timeout. A busy host may not schedule a process for several seconds, and killing the process
 /// loses the data of files that programs have not closed.
@@ -35,8 +35,8 @@ const DESCRIPTORS_MAX: usize = 2;
 const MESSAGE_BYTES_MAX: usize = 2048;
 const SYSTEMD_FIRST_FD: RawFd = 3;
 
-/// Returns how long the supervisor waits for a report. Programs should not wait longer for a hung process
-/// than for the cluster.
+/// Returns how long the supervisor waits for a mount process to report that it is alive. Programs should not
+/// wait longer for a hung process than for the cluster.
 pub(crate) fn hung_after(grace: Duration) -> Duration {
     grace.max(HUNG_AFTER_MIN)
 }
@@ -90,12 +90,13 @@ impl ServiceManager {
                 kept,
             })
         });
-        // The supervisor of an earlier version has no socket.
+        // The supervisor of an earlier version passes no socket, so the process then runs without a service
+        // manager.
         greeted.unwrap_or(ServiceManager::none())
     }
 
     /// Returns the service manager of a process that [`keep_mounted`](crate::keep_mounted) started. The
-    /// process reports often enough for any grace time.
+    /// process reports that it is alive often enough for any grace time.
     pub fn keeper() -> ServiceManager {
         ServiceManager { keeps_mounted: true, ..ServiceManager::supervisor(Duration::ZERO) }
     }
@@ -129,7 +130,7 @@ impl ServiceManager {
         }
     }
 
-    /// Returns when the supervisor asks this process to end.
+    /// Returns a future that completes when the supervisor asks this process to exit.
     pub(crate) fn asked_to_end(&self) -> impl Future<Output = ()> + use<> {
         let socket = self.supervisor.as_ref().and_then(|socket| listen(socket.try_clone().ok()?).ok());
         async move {

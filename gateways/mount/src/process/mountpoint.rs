@@ -23,7 +23,7 @@ use crate::process::record::Running;
 pub fn prepare(mountpoint: &Path) -> Result<PathBuf, Unfit> {
     const UNMOUNTED_WITHIN: Duration = Duration::from_millis(500);
     let mountpoint = full(mountpoint)?;
-    // `umount` may have been started a moment ago.
+    // Wait briefly for an existing mount to go away, because `umount` may have been started a moment ago.
     let began = Instant::now();
     while matches!(is_left_behind(&mountpoint), Err(Unfit::Mounted(_))) && began.elapsed() < UNMOUNTED_WITHIN
     {
@@ -97,7 +97,8 @@ pub(crate) fn prepare_stage(directory: &Path, mountpoint: &Path) -> io::Result<P
 
 /// Raises the kernel's read-ahead size for the mount. This requires root.
 pub(crate) fn widen_read_ahead(mountpoint: &Path) {
-    /// The maximum size of one request, unless `fs.fuse.max_pages_limit` has been changed.
+    /// The read-ahead size in KiB. This is the maximum size of one FUSE request, unless
+    /// `fs.fuse.max_pages_limit` has been changed.
     const KIB: &str = "1024";
     let Ok(Some(mounted)) = Mounted::at(mountpoint) else { return };
     let setting = Path::new("/sys/class/bdi").join(mounted.device()).join("read_ahead_kb");

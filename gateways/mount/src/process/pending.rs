@@ -64,7 +64,8 @@ impl PendingMount {
             Some(former) => pending.record = record(&pending.mountpoint, former),
             None if pending.was_unmounted() => {}
             None => match prepare(mountpoint) {
-                // A program has written there during a restart. `clear` warns of it.
+                // A program has written to the underlying directory during a restart. `clear` logs a warning
+                // about that later.
                 Err(Unfit::NotEmpty) if pending.former.is_some() => {}
                 prepared => drop(prepared?),
             },
@@ -151,18 +152,20 @@ impl PendingMount {
         self.former.as_ref().filter(|former| former.is_alive() && former.terms == terms)
     }
 
-    /// Whether programs wait for this process to take their mount over.
+    /// Returns whether programs are waiting for this process to take over their mount from the previous
+    /// process.
     pub(crate) fn is_awaited(&self, cluster: ClusterId, options: &Options, more: MoreOptions) -> bool {
         self.in_use(&terms(cluster, options, more)).is_some()
     }
 
-    /// Returns the incarnation that this process gets on the previous connection, or `None` if it cannot use
-    /// that connection.
+    /// Returns the sequence number (incarnation) that this process gets on the previous process's connection,
+    /// or `None` if it cannot use that connection.
     fn next_incarnation(&self, terms: &str, options: &Options) -> Option<Incarnation> {
         let former = self.in_use(terms)?;
         let incarnation = former.incarnation.next()?;
         if !former.is_at(&self.mountpoint) && !self.manager.is_supervisor() {
-            // The unit was restarted, while containers had copies of the mount.
+            // The systemd unit was restarted while containers had copies of the mount, so mount the same
+            // connection again.
             clear(&self.mountpoint, true).ok()?;
             let mounted = former.mount_again(&self.mountpoint, options);
             mounted
@@ -172,7 +175,7 @@ impl PendingMount {
         Some(incarnation)
     }
 
-    /// Makes a new connection.
+    /// Mounts the file system with a new FUSE connection.
     fn mount(
         &mut self,
         mount: &Arc<RunningMount>,
@@ -205,7 +208,7 @@ impl Drop for PendingMount {
             former.refuse_unread();
         }
         if let Some(record) = &self.record {
-            // No program has written anything through this process.
+            // Record that all data is stored, since no program has written anything through this process.
             record.note(0, 0, None, STORED);
         }
     }

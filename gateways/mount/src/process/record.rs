@@ -34,10 +34,10 @@ const BYTES_MAX: u64 = 64 << 10;
 pub(crate) const STORING: &str = "storing";
 /// Status of a process that has stored all written data.
 pub(crate) const STORED: &str = "stored";
-/// The extension of the socket.
+/// The file name extension of the socket through which `umount` contacts a mount process.
 const SOCKET: &str = "socket";
-/// The extension of the warnings file. Its lines give whether the processes that close files are unknown, the
-/// number of unfinished files, and their paths.
+/// The extension of the warnings file. The file's lines say whether the mount is unable to inspect the
+/// processes that close files, the number of unfinished files, and their paths.
 const WARNINGS: &str = "warnings";
 /// The extension of a file that exists while the cluster rejects the mount's login. It has the cluster's id
 /// in one line, and then the problem.
@@ -59,7 +59,7 @@ pub struct Running {
     pub pid: u32,
     pub version: String,
     pub mountpoint: PathBuf,
-    /// Requests that wait for the cluster.
+    /// Number of requests that are waiting for the cluster.
     pub waiting: u64,
     /// Number of errors returned to programs, not counting refused requests.
     pub errors: u64,
@@ -113,8 +113,10 @@ fn folder() -> io::Result<PathBuf> {
 }
 
 impl MountStatusFile {
+    /// Creates and locks the status record of this mount process.
+    ///
     /// # Errors
-    /// The folder cannot be made or written to.
+    /// Fails if the directory for records cannot be created or written to.
     pub fn create(mountpoint: &Path, device: &str) -> io::Result<MountStatusFile> {
         DirBuilder::new().recursive(true).mode(0o700).create(folder()?)?;
         // Check the directory again now that it exists, because another user may have created it first.
@@ -208,7 +210,7 @@ fn remove_all_of(folder: &Path, device: &str) {
     paths.filter(|path| device_of(path) == Some(device)).for_each(|path| remove(&path));
 }
 
-/// Returns the device number in a record's name, or `None` for a record of version 0.2.0.
+/// Returns the device number in a record's file name, or `None` for a record written by version 0.2.0.
 fn device_of(record: &Path) -> Option<&str> {
     let (_, device) = record.file_name()?.to_str()?.split_once('-')?;
     Some(device)
@@ -281,8 +283,10 @@ impl Running {
         }
     }
 
+    /// Returns the shutdown progress of the mount process.
+    ///
     /// # Errors
-    /// The record cannot be read.
+    /// Fails if the process's status record cannot be read.
     pub fn progress(&self) -> io::Result<Progress> {
         // Check the lock before reading, because the process writes its final status before it exits.
         let has_ended = is_unlocked(&self.file)?;

@@ -15,10 +15,10 @@ const WORDS: [(&str, &str, MountFlags); 4] = [
 ];
 
 /// Applies `ro`, `noexec`, `nosuid`, `nodev` and their opposites. Other options are ignored, since mount(8)
-/// repeats all that the mount has. A mount that was started read-only still refuses changes.
+/// repeats all of the mount's existing options. A mount that was started read-only still refuses changes.
 ///
 /// # Errors
-/// No cluster is mounted there, or the kernel refuses.
+/// Fails if no cluster is mounted there, or if the kernel refuses.
 pub fn remount(mountpoint: &Path, options: &[&str]) -> io::Result<()> {
     let mountpoint = full(mountpoint)?;
     if !Mounted::at(&mountpoint)?.is_some_and(|mounted| mounted.is_ours()) {

@@ -33,9 +33,9 @@ const MOUNT_OOM_SCORE_ADJ: i32 = -500;
 /// Maximum number of process starts within [`PERIOD`]. Further starts are delayed.
 const STARTS_MAX: usize = 5;
 const PERIOD: Duration = Duration::from_secs(60);
-/// How often pending requests are refused while the next start is delayed.
+/// How often waiting kernel requests are failed while the start of the next mount process is delayed.
 const REFUSED_EVERY: Duration = Duration::from_millis(100);
-/// This program, even if its file was removed or replaced.
+/// The path of this program's executable, which works even if the file was removed or replaced.
 const OWN_EXECUTABLE: &str = "/proc/self/exe";
 
 /// Works like [`keep_running`], for a process that calls [`serve`](crate::serve) and does not report to its
@@ -226,7 +226,8 @@ impl<C: Fn(&Path) -> io::Result<std::process::Command>> Supervisor<'_, C> {
                         tracing::error!("the mount process does not respond; killing it");
                         let _ = process.child.start_kill();
                     } else if missed >= REPORTS {
-                        // The process is slow to start or to die.
+                        // The mount process is slow to start or to die, so fail the requests that are waiting
+                        // for it.
                         self.held.refuse_unread();
                     }
                 }

@@ -17,7 +17,8 @@ pub enum UmountError {
     Io(#[from] io::Error),
     #[error("no EggsFS directory is mounted there")]
     NotMounted,
-    /// The mount is in use. Lists the programs using it that are visible, as [`users`] names them.
+    /// The mount is in use. Lists the programs that use the mount, as far as they are visible, in the format
+    /// of [`users`].
     #[error("in use by {}", if .0.is_empty() { "other programs".to_owned() } else { .0.join(", ") })]
     Busy(Vec<String>),
     /// The mount is gone, but not all data was stored, for the given reason.
@@ -41,7 +42,7 @@ pub async fn umount(
     let mounted = Mounted::at(&mountpoint)?.filter(Mounted::is_ours).ok_or(UmountError::NotMounted)?;
     let running = Running::all().into_iter().find(|running| running.serves(&mounted));
     match unmount(&mountpoint, lazy).map_err(|error| (error.kind(), error)) {
-        // No program can use a mount whose process is dead.
+        // No program can use a mount whose process is dead, so detach it even though it is busy.
         Err((io::ErrorKind::ResourceBusy, _)) if running.is_none() && mounted.is_dead() == Some(true) => {
             unmount(&mountpoint, true)?;
         }

@@ -6,7 +6,8 @@ use std::path::PathBuf;
 
 use rustix::process::geteuid;
 
-/// Whether this process runs as root, and a directory of the system belongs to that root.
+/// Returns whether this process runs as root, and the given system directory belongs to that root user. In a
+/// user namespace, it may not.
 pub(crate) fn is_root_of(directory: &str) -> bool {
     geteuid().is_root() && !std::fs::metadata(directory).is_ok_and(|found| found.uid() != 0)
 }

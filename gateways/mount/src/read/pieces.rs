@@ -28,7 +28,7 @@ const UNREAD_FOR: Duration = Duration::from_secs(5);
 #[derive(Debug, Default)]
 pub(crate) struct ReadAheadBudget {
     bytes: Arc<AtomicU64>,
-    /// Number of file versions that have read-ahead pieces.
+    /// Number of file versions that have read-ahead data.
     versions: Arc<AtomicU64>,
 }
 
@@ -38,7 +38,7 @@ impl ReadAheadBudget {
     }
 }
 
-/// A share of a counter, which is released on drop.
+/// An amount that was added to a shared budget counter, and is subtracted again on drop.
 #[derive(Debug)]
 struct BudgetShare(Arc<AtomicU64>, u64);
 
@@ -61,7 +61,7 @@ impl Drop for BudgetShare {
 #[derive(Debug, Default)]
 pub(super) struct Pieces {
     sequences: Sequences,
-    /// The pieces by offset. They do not overlap.
+    /// The prefetched ranges (pieces), keyed by offset. They do not overlap.
     fetched: BTreeMap<u64, ReadAheadPiece>,
     /// This version's share of [`ReadAheadBudget::versions`].
     counted: Option<BudgetShare>,
@@ -70,7 +70,8 @@ pub(super) struct Pieces {
     used_at: Option<Instant>,
 }
 
-/// A read-ahead piece that is fetched or in flight. The fetch is aborted when the last clone is dropped.
+/// A range of a file that read-ahead has fetched or is fetching. The fetch is aborted when the last clone is
+/// dropped.
 #[derive(Debug, Clone)]
 pub(super) struct ReadAheadPiece {
     range: Range<u64>,
@@ -89,8 +90,8 @@ impl ReadAheadPiece {
 }
 
 impl Pieces {
-    /// Starts read-ahead, and returns the pieces that cover the range if all of them are fetched or in
-    /// flight.
+    /// Starts read-ahead, and returns the prefetched ranges (pieces) that cover `range`, if all of them are
+    /// fetched or in flight.
     pub fn read(
         &mut self,
         reader: &FileReader,
@@ -102,7 +103,8 @@ impl Pieces {
         let now = self.began.get_or_insert_with(Instant::now).elapsed();
         let limit = wide_bytes.max(eggs_daemon::memory::scaled(BUDGET_BYTES_MIN) as u64);
         let versions = budget.versions.load(Ordering::Relaxed) + u64::from(self.counted.is_none());
-        // Leave the rest of the budget for the pieces that are being read and those just before them.
+        // Use only 7/8 of the budget for read-ahead. The rest is for the data that is being read and the data
+        // just before it.
         let ahead = self.sequences.read(range.clone(), reader.size(), limit / versions * 7 / 8, now);
         self.sequences.forget_left(now, |wanted| {
             self.fetched.values().any(|piece| piece.meets(wanted) && piece.is_awaited())
@@ -122,8 +124,8 @@ impl Pieces {
         Some(pieces)
     }
 
-    /// Drops the pieces that no read sequence needs. Unread pieces that follow a kept piece are kept too,
-    /// because a sequence whose share has shrunk will still reach them.
+    /// Drops the prefetched ranges (pieces) that no sequential reader needs. Unread pieces that follow a kept
+    /// piece are kept too, because a reader whose share of the budget has shrunk will still reach them.
     fn drop_unwanted(&mut self) {
         let mut kept_until = None;
         self.fetched.retain(|_, piece| {
@@ -143,7 +145,8 @@ impl Pieces {
     ) {
         let size = reader.size();
         let end = until.next_multiple_of(PIECE_MIN).min(size);
-        // Data before the read is kept for late requests, but is not fetched for them.
+        // Start fetching at the read's offset. Data before it is kept for requests that arrive late, but is
+        // not fetched for them.
         let mut at = read.start;
         while at < end {
             if let Some(piece) = self.at(at) {
@@ -220,7 +223,7 @@ struct BudgetedChunks {
     _part: BudgetShare,
 }
 
-/// Returns the bytes of a range that these pieces cover.
+/// Waits for the given read-ahead pieces, and returns the bytes of `range`, which they cover.
 pub(super) async fn chunks_of(pieces: Vec<ReadAheadPiece>, range: Range<u64>) -> Result<Vec<Bytes>> {
     let mut chunks = Vec::new();
     for piece in pieces {

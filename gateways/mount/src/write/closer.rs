@@ -36,7 +36,7 @@ const THREADS_MAX: usize = 16;
 /// Maximum number of a process's descriptors to inspect, at about 10 µs each. A process with more is not a
 /// shell, so each of its closes publishes the file.
 const DESCRIPTORS_MAX: usize = 1024;
-/// `statm` has seven numbers.
+/// Size of the buffer for `/proc/PID/statm`, which has seven numbers.
 const STATM_BYTES_MAX: usize = 256;
 
 /// A query about the process that is closing a file.
@@ -112,8 +112,8 @@ impl CloserInspector {
                 .is_ok_and(|state| state == ProcessState::Living)
     }
 
-    /// Returns the user of a thread that is waiting for a reply, unless that user is root with its
-    /// capabilities.
+    /// Returns the uid and groups of a thread that is waiting for a reply. Returns `None` if the thread runs
+    /// as root and has root's capabilities.
     pub fn reader(&self, thread: u32) -> Option<HistoryReader> {
         let status = fs::read(format!("{PROC}/{thread}/status")).ok().filter(|_| self.is_proc_ours)?;
         let status = String::from_utf8_lossy(&status);
@@ -129,9 +129,9 @@ impl CloserInspector {
         status.and_then(|status| groups(&String::from_utf8_lossy(&status))).unwrap_or(Groups::Unknown)
     }
 
-    /// Works like [`CloserInspector::look`], for a live process whose close has already been answered. If the process
-    /// has since exited or started an `exec`, its other descriptors are unknown. It is then assumed to have
-    /// another one. If it had none, the handle is about to be released anyway.
+    /// Works like [`CloserInspector::look`], for a live process whose close has already been answered. If the
+    /// process has since exited or started an `exec`, its other descriptors are unknown, so it is assumed to
+    /// have another descriptor of the file. If that is wrong, the handle is about to be released anyway.
     pub async fn look_back(&self, question: CloseQuery) -> Closer {
         match timeout(TIMEOUT, self.ask(question)).await {
             Ok(Some(Ok(closer @ Closer::Living { .. }))) => closer,
@@ -160,7 +160,8 @@ impl CloserInspector {
                 if let Some(idle) = idle.upgrade() {
                     idle.lock().push(again);
                 }
-                // Release the permit only now, so that its next holder finds the idle thread.
+                // Release the permit only after this thread is back on the idle list, so that the permit's
+                // next holder finds the thread.
                 drop(thread);
                 // The close may have stopped waiting.
                 let _ = answer.send(closer);
@@ -222,8 +223,8 @@ enum ProcessState {
 }
 
 fn process_state(process: &Path) -> io::Result<ProcessState> {
-    // Every close of a changed file runs this, and a single read needs half the system calls of
-    // `read_to_string`.
+    // Use a single read, which needs half the system calls of `read_to_string`. This code runs for every
+    // close of a changed file.
     let mut statm = [0; STATM_BYTES_MAX];
     let length = fs::File::open(process.join("statm"))?.read(&mut statm)?;
     let statm = String::from_utf8_lossy(&statm[..length]);

@@ -16,8 +16,8 @@ use crate::dispatch::RunningMount;
 use crate::write::file::{Borrow, WritableFile};
 use crate::write::sources::{ContentSources, StoredVersion};
 
-/// Shorter ranges are copied, because a shared reference takes more requests and keeps the whole source from
-/// being collected.
+/// Minimum length of a range that is shared instead of copied. Sharing takes more requests, and keeps the
+/// whole source file from being garbage collected.
 const BORROWED_BYTES_MIN: u64 = 64 << 10;
 
 impl RunningMount {

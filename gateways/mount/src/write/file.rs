@@ -54,45 +54,46 @@ pub(super) type ReplyTo<T> = oneshot::Sender<Result<T, Errno>>;
 /// A request to the file's task. Each variant except `Delayed` corresponds to a method of [`WritableFile`].
 #[derive(Debug)]
 pub(super) enum FileCommand {
-    /// [`WritableFile::open`]
+    /// Registers a handle that was opened for writing ([`WritableFile::open`]).
     Opened { handle: HandleId, opener: Opener, by_name: bool, answer: ReplyTo<()> },
-    /// [`WritableFile::read`]
+    /// Reads a range ([`WritableFile::read`]).
     Read { range: Range<u64>, answer: ReplyTo<Bytes> },
-    /// [`WritableFile::parts`]
+    /// Asks where the bytes of a range are stored ([`WritableFile::parts`]).
     Parts { range: Range<u64>, answer: ReplyTo<(Vec<Part>, ContentSources)> },
-    /// [`WritableFile::borrow`]
+    /// Makes a range share the data of another version ([`WritableFile::borrow`]).
     Borrow { borrow: Borrow, answer: ReplyTo<()> },
-    /// [`WritableFile::write`]
+    /// Writes data ([`WritableFile::write`]).
     Write(Write),
-    /// [`WritableFile::resize`], and [`WritableFile::allocate`] if the file must not become shorter.
+    /// Changes the file's size ([`WritableFile::resize`]). [`WritableFile::allocate`] sets `only_longer`, so
+    /// that the file does not become shorter.
     Resize { handle: HandleId, size: u64, only_longer: bool, answer: ReplyTo<()> },
-    /// [`WritableFile::zero`]
+    /// Fills a range with zeros ([`WritableFile::zero`]).
     Zero { handle: HandleId, range: Range<u64>, keeps_size: bool, answer: ReplyTo<()> },
-    /// [`WritableFile::close`]
+    /// Handles the close of a descriptor ([`WritableFile::close`]).
     Close { handle: HandleId, thread: u32, answer: ReplyTo<()> },
-    /// [`WritableFile::sync`]
+    /// Publishes all earlier writes ([`WritableFile::sync`]).
     Sync { answer: ReplyTo<()> },
-    /// [`WritableFile::give_name`]
+    /// Publishes an unnamed file under a name ([`WritableFile::give_name`]).
     GiveName { place: NameInDir, answer: ReplyTo<()> },
-    /// [`WritableFile::release`]
+    /// Releases a handle whose last descriptor was closed ([`WritableFile::release`]).
     Release { handle: HandleId, answer: ReplyTo<()> },
     /// A pending release has made no progress for the whole grace time.
     Delayed,
-    /// [`WritableFile::cut_off`]
+    /// Stops accepting changes, because the mount has ended ([`WritableFile::cut_off`]).
     CutOff { answer: ReplyTo<()> },
-    /// [`WritableFile::set_attributes`]
+    /// Changes attributes ([`WritableFile::set_attributes`]).
     SetAttributes { changes: Box<SetAttributes>, answer: ReplyTo<()> },
-    /// [`WritableFile::pause`]
+    /// Blocks publication while the file's name changes ([`WritableFile::pause`]).
     Pause { change: oneshot::Receiver<FileNameChange>, answer: ReplyTo<()> },
-    /// [`WritableFile::follow`]
+    /// Switches to a version that another mount has published ([`WritableFile::follow`]).
     Follow { from: InodeId, to: Box<InodeInfo>, answer: ReplyTo<Option<HiddenVersionGuard>> },
-    /// [`WritableFile::reveal`]
+    /// Reports the version that the file has switched to, to the namespace core ([`WritableFile::reveal`]).
     Reveal { answer: ReplyTo<()> },
-    /// [`WritableFile::hand_over`]
+    /// Publishes all earlier writes, except partial writes of killed writers ([`WritableFile::hand_over`]).
     HandOver { answer: ReplyTo<()> },
-    /// [`WritableFile::is_being_written`]
+    /// Asks whether the file has a name and an unreleased write handle ([`WritableFile::is_being_written`]).
     IsBeingWritten { answer: ReplyTo<bool> },
-    /// [`WritableFile::lock_lost`]
+    /// Prevents changes made under an expired lock from being published ([`WritableFile::lock_lost`]).
     LockLost { answer: ReplyTo<()> },
 }
 
@@ -143,7 +144,7 @@ impl WritableFile {
         let shared = &mount.writable.shared;
         let moved = shared.moved();
         let task = WritableFileTask::new(mount, file, place, reader, moved.clone());
-        // The task outlives the request that opens the file.
+        // Give the task its own tracing span, because it outlives the request that opens the file.
         let span = tracing::debug_span!(parent: None, "file", node = file.node.0);
         eager::spawn((&shared.tasks, &mount.runtime), task.run(received).instrument(span)).detach();
         WritableFile { requests, moved, grace: shared.grace }
@@ -197,8 +198,10 @@ impl WritableFile {
         self.ask(|answer| FileCommand::Parts { range, answer }).await
     }
 
+    /// Makes a range of the file share the data of another version.
+    ///
     /// # Errors
-    /// `OPNOTSUPP`: the draft refers to too many versions.
+    /// `OPNOTSUPP` if the file's unpublished changes already refer to too many versions.
     pub(super) async fn borrow(&self, borrow: Borrow) -> Result<(), Errno> {
         self.ask(|answer| FileCommand::Borrow { borrow, answer }).await
     }
@@ -260,8 +263,8 @@ impl WritableFile {
         }
     }
 
-    /// Cuts the file off, so that programs that have not closed it lose their changes. Each handle is
-    /// released afterwards.
+    /// Stops accepting changes because the mount has ended. Programs that have not closed the file lose their
+    /// changes. Each handle is released afterwards.
     pub async fn cut_off(&self) -> Result<(), Errno> {
         self.ask(|answer| FileCommand::CutOff { answer }).await
     }
@@ -276,7 +279,7 @@ impl WritableFile {
         self.ask(|answer| FileCommand::Follow { from, to: Box::new(to), answer }).await
     }
 
-    /// Returns when the names core knows the version that the file has switched to.
+    /// Reports the version that the file has switched to, and returns once the namespace core knows it.
     pub async fn reveal(&self, _: HiddenVersionGuard) -> Result<(), Errno> {
         self.ask(|answer| FileCommand::Reveal { answer }).await
     }
@@ -306,8 +309,8 @@ impl WritableFile {
     }
 }
 
-/// A guard for a file that has switched to a newer version. The names core is not notified while the guard
-/// exists, unless a program changes the file.
+/// A guard that hides a file's switch to a newer version. The namespace core is not told of the switch while
+/// the guard exists, unless a program changes the file.
 #[derive(Debug)]
 pub(crate) struct HiddenVersionGuard {
     pub(super) _until_dropped: oneshot::Sender<()>,

@@ -14,7 +14,7 @@ const CHUNK_BYTES: u64 = 256 << 10;
 /// Maximum number of cached chunks, for all files together (MT-12).
 const CHUNKS_MAX: usize = 128;
 /// A chunk is fetched in full on its Nth read, where N is this value. Earlier reads fetch only what they
-/// need, which is less if the file has many pieces.
+/// need, which costs less if the file consists of many shared ranges (pieces).
 const KEPT_FROM_READ: u32 = 3;
 
 #[derive(Debug)]
@@ -41,7 +41,7 @@ impl RecentChunks {
             // Damage in another part of the chunk must not fail this read.
             whole = version.read_part(start, CHUNK_BYTES as usize).await.ok();
             if let Some(chunk) = self.0.lock().iter_mut().find(|chunk| chunk.key == key) {
-                // A slice would keep larger cells in memory.
+                // Copy the chunk, because a slice would keep a whole cell in memory, which may be larger.
                 chunk.bytes = whole.as_deref().map(Bytes::copy_from_slice);
             }
         }

@@ -30,7 +30,7 @@ use crate::write::closer::CloserInspector;
 use crate::write::recent::RecentChunks;
 use crate::write::staging::Staging;
 
-/// Longer files are sent to the cluster while they are written.
+/// Files longer than this are sent to the cluster while they are being written.
 const STREAM_AFTER: u64 = 16 << 20;
 /// Bounds on the number of files that are streamed to the cluster while they are written. Each has up to two
 /// spans with their parity in memory, 192 MiB by default.
@@ -39,19 +39,22 @@ const STREAMS_MAX: u64 = 16;
 /// Within the bounds above, one stream is allowed per this many bytes of host memory, or of the staging size
 /// if that is smaller.
 const BYTES_PER_STREAM: u64 = 2 << 30;
-/// Files that are published when they are closed share this many MiB of contents in memory, which is two
-/// spans of the default length. The budget shrinks with the memory. A longer file takes all of it.
+/// Memory budget in MiB for the contents of all files that are being published at close. This is two spans of
+/// the default length, and less on hosts with little memory. A file that is longer than the budget uses all
+/// of it.
 const UPLOADS_MIB: usize = 128;
-/// One writer may use this fraction of the memory, and writes shorter spans if it would need more. So two
-/// streams and the publications leave over half of the memory to everything else.
+/// One writer may use 1/N of the host's memory, where N is this value, and writes shorter spans if it would
+/// need more. Two streamed files and the publications at close therefore leave over half of the memory to
+/// everything else.
 const WRITER_SHARE: u64 = 8;
-/// Spans do not get shorter than this, because each one costs a request and a block on every disk.
+/// Minimum span size for a writer that is short of memory. Each span costs a request and a block on every
+/// disk.
 const SPAN_BYTES_MIN: u64 = 4 << 20;
 /// How long to wait for a new cluster, which takes a few seconds before it supports conditional publication.
 const NEW_CLUSTER_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Maximum time that a change waits to learn its quotas. The change needs its ancestor directories for
-/// nothing else.
+/// Maximum time that a change waits to find out which quotas apply to it. The quotas are the only reason why
+/// the change needs its ancestor directories.
 const QUOTAS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the policies of directories with hard links are cached.
 const LINK_POLICIES_TTL: Duration = Duration::from_secs(10);
@@ -76,7 +79,7 @@ pub(crate) struct SharedWriteState {
     links: Mutex<Option<(Instant, Arc<ClaimFinder>)>>,
     started: Instant,
     pub streams: Arc<Semaphore>,
-    /// A counter that increases with each write to a stream.
+    /// A progress counter that increases with each write of a file that is being streamed to the cluster.
     pub streamed: AtomicU64,
     uploads: Arc<Semaphore>,
     /// The most memory that one writer should use.
@@ -245,8 +248,8 @@ impl SharedWriteState {
         self.part(&self.uploads, wanted, moved).await
     }
 
-    /// Returns the longest spans that a writer in `directory` has the memory for. They are longer than that
-    /// only if shorter ones would get another redundancy or storage class.
+    /// Returns the longest span size that a writer in `directory` has the memory for. The result exceeds the
+    /// memory limit only if shorter spans would get a different redundancy or storage class.
     pub fn span_bytes_max(&self, directory: &Directory) -> u64 {
         let mut span_bytes = directory.span_bytes_max();
         while span_bytes / 2 >= SPAN_BYTES_MIN
@@ -257,7 +260,8 @@ impl SharedWriteState {
         directory.short_span_bytes(u64::MAX, span_bytes)
     }
 
-    /// Waits until another file releases its stream. Returns `None` if all streams are idle.
+    /// Waits until another file releases its permit to stream to the cluster. Returns `None` if none of the
+    /// streaming files is making progress.
     pub async fn next_stream(&self, moved: &UploadProgress) -> Option<OwnedSemaphorePermit> {
         // Wait only half the grace time, because programs get an error once all of it has passed.
         while_rising(&self.streamed, self.grace / 2, self.part(&self.streams, 1, moved)).await?.ok()
@@ -315,7 +319,7 @@ impl SharedWriteState {
         self.client.directory_with(inode, policies, format!("inode {inode}"))
     }
 
-    /// Returns the claims that a file's hard links place on its next version.
+    /// Returns the redundancy that a file's hard links require for its next version.
     pub async fn claims_of_links(&self, anchor: InodeId) -> Result<Vec<RedundancyClaim>, ClientError> {
         self.recent_links().of_links(anchor).await
     }

@@ -1,5 +1,5 @@
-//! Reads a file that is open for writing. Its bytes are in stages on this host and in versions in the
-//! cluster.
+//! Reads a file that is open for writing. The file's bytes are partly staged on this host, and partly in
+//! versions in the cluster.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -36,8 +36,8 @@ pub(crate) struct StoredVersion {
     temporary: Option<TemporaryVersion>,
 }
 
-/// A deleted file that substitutes for a parked file while a host runs 0.3.0 or earlier. The file is purged
-/// when it is no longer needed.
+/// A deleted file that stores the mount's temporary data, in place of a version without a name (a parked
+/// file), while a host runs 0.3.0 or earlier. The file is purged when it is no longer needed.
 #[derive(Debug)]
 struct TemporaryVersion {
     death: Death,
@@ -111,7 +111,7 @@ impl StoredVersion {
 
 impl Drop for StoredVersion {
     fn drop(&mut self) {
-        // End the use first, because it would block the purge.
+        // Stop marking the version as in use first, because that would block the purge.
         drop((self.reader.take(), self.in_use.take(), self.parked.take()));
         let Some(TemporaryVersion { death, tasks, runtime }) = self.temporary.take() else { return };
         let client = self.client.clone();
@@ -170,7 +170,8 @@ impl ContentSources {
         stage.read(range.clone(), recent).await
     }
 
-    /// Works like [`ContentSources::read`], but does not concatenate the pieces that a stage has in memory.
+    /// Works like [`ContentSources::read`], but returns staged in-memory buffers separately instead of
+    /// concatenating them.
     pub async fn pieces(&self, parts: &[Part], recent: &RecentChunks) -> Result<Vec<Bytes>, MountCallError> {
         if let [Part { range, source }] = parts
             && let Origin::Stage(stage) = source.origin

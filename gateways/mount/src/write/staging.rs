@@ -35,32 +35,34 @@ use self::overflow::{Overflow, OverflowChunk};
 use super::recent::RecentChunks;
 use crate::backend::errors::MountCallError;
 
-/// A stage that is larger than this, or has a gap, is stored in a file. A stage that is written sequentially
-/// becomes a stream before it reaches this size.
+/// Staged data that is larger than this, or has a gap, is stored in a local file instead of in memory. A file
+/// that is written sequentially is streamed to the cluster before it reaches this size.
 const MEMORY_BYTES_MAX: u64 = 32 << 20;
-/// Stages up to this length can use a memory reserve that is not available to longer stages.
+/// Files with at most this much staged data can use a memory reserve that is not available to longer ones.
 const SHORT_BYTES_MAX: u64 = 256 << 10;
 const SHORT_BYTES_TOTAL: usize = 64 << 20;
-/// Longer stages together get at most this fraction of the host's memory and of the staging size, capped at
-/// the total below.
+/// Files with more staged data than `SHORT_BYTES_MAX` together get at most 1/N of the host's memory and of
+/// the staging size, where N is this value. `LONG_BYTES_TOTAL` caps the result.
 const LONG_SHARE: u64 = 32;
 const LONG_BYTES_TOTAL: u64 = 1 << 30;
 /// The unit of `st_blocks`.
 const BLOCK_BYTES: u64 = 512;
-/// Maximum number of overflow extents that one read fetches concurrently.
+/// Maximum number of extents that one read fetches concurrently from the overflow, which stores writes after
+/// the staging disk has failed.
 const FETCHES_MAX: usize = 16;
 
 /// The staging area: where stages are stored, and how much space they may use.
 #[derive(Debug)]
 pub(crate) struct Staging {
     disk: StagingDisk,
-    /// Maximum bytes on disk or in overflows, for all stages together.
+    /// Maximum number of staged bytes for all files together, on the disk or in the overflows that replace a
+    /// failed disk.
     limit: u64,
-    /// Above this many bytes in memory, only short stages may grow in memory.
+    /// Above this many bytes in memory, only files with little staged data may stage more in memory.
     memory_limit: u64,
     on_disk: AtomicU64,
     in_memory: AtomicU64,
-    /// Bytes of memory used by overflows.
+    /// Bytes of memory used by overflows, which store writes after the staging disk has failed.
     in_chunks: AtomicU64,
     files: AtomicU64,
 }
@@ -172,7 +174,8 @@ impl StagedData {
         Ok(())
     }
 
-    /// Returns the chunk that must be parked before more is written, if any.
+    /// Returns the full overflow chunk, if any, that must be moved to the cluster (parked) before more is
+    /// written.
     pub fn full_chunk(&self) -> Option<Arc<OverflowChunk>> {
         self.overflow.lock().full_chunk()
     }

@@ -84,11 +84,11 @@ async fn once<F: Future + Unpin>(pending: &mut Option<F>) -> F::Output {
     output
 }
 
-/// The owner of a file core.
+/// The task that owns the state machine (core) of one file that is open for writing.
 pub(super) struct WritableFileTask {
     core: FileCore,
     node: NodeId,
-    /// [`Writable::first`]
+    /// The handle that first opened the file for writing ([`Writable::first`]).
     first: HandleId,
     place: NameInDir,
     /// The attributes of the next version. The inode and size still describe the version that was opened.
@@ -105,8 +105,8 @@ pub(super) struct WritableFileTask {
     stream: Option<UploadStream>,
     blocked: BlockedWrites,
     growth: QuotaGrowth,
-    /// The withheld reply to the latest page of a memory mapping. The timer below decides when that page
-    /// counts as the last one.
+    /// The withheld reply to the latest page written back from a memory mapping. The `pages_pause` timer
+    /// decides when that page counts as the last one.
     last_page: Option<ReplyTo<()>>,
     pages_pause: Option<Timer>,
     publication: Option<Publishing>,
@@ -182,7 +182,7 @@ impl WritableFileTask {
         let mut holds = interval_at(Instant::now() + HOLD / 2, HOLD / 2);
         holds.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            // A round begins with the first change.
+            // Start the timer for publishing appended output at the first unpublished change.
             round = self.core.is_changed().then(|| round.unwrap_or_else(|| self.timer(ROUND)));
             tokio::select! {
                 ended = end_of(&mut self.publication) => Box::pin(self.end_publication(ended)).await,
@@ -241,8 +241,9 @@ impl WritableFileTask {
         let outputs = self.core.step(event);
         self.must_reread |= outputs.contains(&Output::Reread);
         if outputs.iter().any(|output| matches!(output, Output::Bury(_))) {
-            // Record the loss now, because the name is removed first, and a mount that is shutting down does
-            // not wait for that while the cluster is unreachable.
+            // Record the changes as lost now, until they are saved as a deleted file. The file's name is
+            // removed first, and a mount that is shutting down does not wait for that while the cluster is
+            // unreachable.
             self.shared.lose(&self.place);
         }
         self.shrink_claim();
@@ -303,7 +304,7 @@ impl WritableFileTask {
                 self.sources.stages.remove(&stage);
                 self.sources.versions.remove(&stage);
             }
-            // This was already reported with the step.
+            // `report` has already handled this output.
             Output::Reread => {}
             Output::Lost(errno) => {
                 let file = String::from_utf8_lossy(&self.place.name);
@@ -321,10 +322,11 @@ impl WritableFileTask {
         mount.cluster.path_of(&below)
     }
 
-    /// Captures the inputs for a version that starts now.
+    /// Captures the inputs for uploading a new version that starts now.
     fn upload(&self) -> VersionUpload {
         let &Attributes { mode, uid, gid, mtime, atime, born_at, identity, .. } = &self.attributes;
-        // A shard does not know the birth time of a file from another shard.
+        // Pass the birth time explicitly if the file comes from another shard, because the directory's shard
+        // does not know it.
         let is_known = self.sources.base.inode.shard() == self.place.directory.shard();
         let more = MoreAttributes {
             atime: Some(atime),
@@ -375,7 +377,7 @@ impl WritableFileTask {
         }
         self.last_publication = Instant::now();
         if matches!(event, Event::Changed(_)) {
-            // The holes of the other version are not known.
+            // The publication conflicted with another version, whose holes are not known.
             self.attributes.data_bytes = u64::MAX;
             self.note_gone().await;
         }
@@ -433,8 +435,8 @@ impl WritableFileTask {
         }
     }
 
-    /// Queries the core, first settling the stream if necessary. Returns `None` if the query must wait for
-    /// the publication.
+    /// Queries the core, first turning the streamed data into a readable version if the core requires that.
+    /// Returns `None` if the query must wait for the publication in progress.
     async fn try_ask<T>(
         &mut self,
         question: impl Fn(&FileCore) -> Result<T, Unready>,
@@ -513,7 +515,8 @@ impl WritableFileTask {
         self.step(Event::Flushed { request, handle, closer }).await;
     }
 
-    /// Switches to a version from another mount, if the file is still at the version that it replaced.
+    /// Switches to the version `to`, which another mount has published, if the file is still at the version
+    /// `from` that `to` replaced.
     async fn follow(&mut self, from: InodeId, to: InodeInfo) -> Option<HiddenVersionGuard> {
         let inode = to.attributes.inode;
         let size = to.attributes.size;
@@ -539,7 +542,8 @@ impl WritableFileTask {
     async fn resume(&mut self, change: Option<FileNameChange>) {
         let is_named = !matches!(change, Some(FileNameChange::Removed));
         if let Some(FileNameChange::Renamed(place)) = change {
-            // The writer of a stream cannot move to another name.
+            // A stream writer cannot move to another name, so turn the streamed data into an unnamed version
+            // first.
             if let Err(errno) = self.ask(|core| core.prepare_hole(&(0..0))).await {
                 tracing::debug!(errno = errno.0, "renamed a file whose streaming upload has failed");
             }

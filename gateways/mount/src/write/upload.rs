@@ -72,13 +72,14 @@ impl VersionAttributes {
 #[derive(Debug)]
 pub(super) struct UploadStream {
     pub writer: FileWriter,
-    /// The directory in which the stream started. This is an anchor if the file has hard links.
+    /// The directory in which the stream started. For a file with hard links, this is the file's hidden
+    /// directory (anchor).
     directory: InodeId,
     given: VersionAttributes,
     /// Whether the writer may share data with other versions.
     shares: bool,
-    /// The versions whose data the stream shares. No shared reference protects them until the stream is
-    /// published.
+    /// The source versions whose data the stream shares. Until the stream is published, the cluster has no
+    /// record of the sharing that would protect them.
     pub lenders: BTreeMap<InodeId, Arc<StoredVersion>>,
     /// Whether the stream holds one of the [`SharedWriteState::streams`] permits, which other files may be waiting for.
     is_while_written: bool,
@@ -94,8 +95,8 @@ pub(super) struct VersionUpload {
     /// Where a file with hard links is published. Its `place` is one of its names, which may be gone.
     pub anchored: Option<NameInDir>,
     pub given: VersionAttributes,
-    /// The version takes mode, owner and extended attributes of the one that it replaces, which another host
-    /// may have changed.
+    /// Whether the new version inherits its mode, owner and extended attributes from the version that it
+    /// replaces, because another host may have changed them.
     pub inherits: bool,
     pub sources: ContentSources,
     pub moved: UploadProgress,
@@ -141,8 +142,8 @@ impl VersionUpload {
         Ok((self.shared.client.directory_with(anchored.directory, policies, "")?, &anchored.name))
     }
 
-    /// Writes a whole file that has no name yet. `permit` is the memory permit of a stream. Any other file
-    /// waits for its own permit.
+    /// Writes a whole version that has no name yet. `permit` is the memory permit if the file is being
+    /// streamed. Otherwise this call waits for a permit.
     pub async fn write(
         &self,
         plan: &Plan,
@@ -173,7 +174,8 @@ impl VersionUpload {
             _permit: permit,
         };
         if is_while_written {
-            // The stream will hold the only copy of the written data.
+            // The writer must outlive its directory, because the stream will hold the only copy of the
+            // written data.
             stream.writer.outlive_directory().await?;
         }
         self.extend(&mut stream, plan).await?;
@@ -307,7 +309,7 @@ impl VersionUpload {
         written.writer.only_appends(only_grows);
         let mut moved = Some(&self.moved);
         loop {
-            // A fence stays when its lock is gone.
+            // If the lock is gone by the time of a retry, the writer keeps the fence that was set earlier.
             if let Some(fence) = self.shared.locks.fence(&self.place, self.given.more.identity) {
                 written.writer.set_fence(Some(fence));
             }
@@ -367,7 +369,8 @@ impl VersionUpload {
         let Metadata { mode, uid, gid, identity, .. } = replaced;
         let mut xattrs = replaced.stored_xattrs();
         drop_notes(&mut xattrs);
-        // The notes that survive a write come from the writer, because the client hides them.
+        // Take the S3 metadata (notes) that survives a write from the writer's attributes, because the client
+        // hides it in what it reads.
         let mut notes = take_notes(&mut self.given.more.xattrs.clone());
         outdate(&mut notes, Time(self.given.new.mtime.unwrap_or_default()));
         notes.retain(|(name, _)| xattrs.iter().all(|(other, _)| other != name));
@@ -416,8 +419,8 @@ impl VersionUpload {
             return match found.await {
                 Ok(found) => {
                     let version = Version { inode: found.inode, size: found.metadata.size };
-                    // An anchor on another shard means that the file was moved away, and is out of this
-                    // writer's reach.
+                    // If the hidden directory of the hard-linked file (anchor) is on another shard, the file
+                    // was moved away, and is out of this writer's reach.
                     let shard = self.anchored.as_ref().unwrap_or(&self.place).directory.shard();
                     let is_here = found.metadata.anchor().is_none_or(|anchor| anchor.shard() == shard);
                     let is_same_file = is_here

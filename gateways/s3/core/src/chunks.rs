@@ -49,7 +49,8 @@ impl Chunks {
         }
     }
 
-    /// Limits the input of one [`Chunks::take`], because tiny chunks grow twentyfold in its output.
+    /// Returns the maximum input size for one [`Chunks::take`]. The limit is needed because tiny chunks grow
+    /// twentyfold in the output.
     pub fn bytes_at_once(&self) -> usize {
         match self.state {
             ChunkParserState::Data(left) => usize::try_from(left).unwrap_or(usize::MAX),

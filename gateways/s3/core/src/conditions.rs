@@ -17,7 +17,8 @@ pub fn lists(header: &str, etag: &str) -> bool {
 }
 
 impl Conditions<'_> {
-    /// Returns whether the client lacks the current object. If this is false, the response is 304.
+    /// Returns whether the client lacks the current version of the object. If this is false, the response is
+    /// 304.
     pub fn is_modified(&self, etag: &str, modified: i64) -> Result<bool> {
         let is_expected = match self.if_match {
             Some(header) => lists(header, etag),

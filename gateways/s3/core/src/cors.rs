@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 use crate::record::{self, Xattrs};
 use crate::refusal::{Result, refuse};
 
-/// The extended attribute of a bucket's directory that has its rules, as JSON.
+/// The extended attribute of a bucket's directory that stores the bucket's CORS rules, as JSON.
 pub const RULES: &str = "eggs.s3.cors";
-/// The methods of S3.
+/// The HTTP methods that S3 uses.
 pub const METHODS: [&str; 5] = ["GET", "HEAD", "PUT", "POST", "DELETE"];
 /// Maximum number of rules, the same as in S3.
 const RULES_MAX: usize = 100;
@@ -40,7 +40,7 @@ pub struct CorsBucketRule {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CorsSharing {
     Nothing,
-    /// The bucket has no rules.
+    /// A page may read the whole response, because the bucket has no CORS rules.
     Everything,
     ByRule(CorsBucketRule),
 }
@@ -70,8 +70,8 @@ pub fn is_listed(patterns: &[String], origin: &str) -> bool {
 }
 
 impl CorsSharing {
-    /// Returns what is shared with an origin that the gateway lists. The first matching rule decides, as in
-    /// S3.
+    /// Returns which parts of a response a page may read, for an origin that the gateway allows. The first
+    /// matching rule decides, as in S3.
     pub fn of(rules: Option<Vec<CorsBucketRule>>, origin: &str, method: &str) -> CorsSharing {
         let Some(rules) = rules else { return CorsSharing::Everything };
         let allows = |rule: &CorsBucketRule| {

@@ -19,7 +19,8 @@ const FILENAME: &str = "${filename}";
 /// Prefix of field names that are ignored.
 const IGNORED: &str = "x-ignore-";
 const SIGV4_FIELDS: [&str; 4] = ["x-amz-algorithm", "x-amz-credential", "x-amz-date", "x-amz-signature"];
-/// Fields that become headers of the upload, in addition to `x-amz-*` and the headers that an object keeps.
+/// Fields that become headers of the upload, in addition to `x-amz-*` and the headers that are stored with an
+/// object.
 const CHECKS: [&str; 3] = ["content-md5", "if-match", "if-none-match"];
 /// Fields that are rejected, because as headers they would turn the upload into a copy or change how its body
 /// is read.
@@ -66,7 +67,7 @@ impl PostForm {
         match self.fields.get_mut(&name) {
             None => drop(self.fields.insert(name, value.to_owned())),
             Some(_) if name == "key" => refuse!(InvalidArgument, "the field {name:?} is repeated"),
-            // The policy is checked against the joined values, as in S3.
+            // Join the values of a repeated field. The policy is checked against the joined value, as in S3.
             Some(values) => values.extend([",", value]),
         }
         Ok(())
@@ -147,7 +148,8 @@ impl PostForm {
         })
     }
 
-    /// Returns the headers of the equivalent `PutObject` request, without its tags. The guard checks them.
+    /// Returns the headers of the equivalent `PutObject` request, without its tags. The `guard` module
+    /// validates these headers.
     pub fn headers(&self) -> Result<Vec<(&str, &str)>> {
         let mut headers = Vec::new();
         for (name, value) in &self.fields {

@@ -21,8 +21,8 @@ const EMPTY_SUMS: &str = "x-amz-checksum-crc32=AAAAAA== x-amz-checksum-crc32c=AA
     x-amz-checksum-crc64nvme=AAAAAAAAAAA= x-amz-checksum-sha1=2jmj7l5rSw0yVb/vlWAYkK/YBwk= \
     x-amz-checksum-sha256=47DEQpj8HBSa+/TImW+5JCeuQeRkm5NMpJWZG3hSuFU=";
 
-/// Headers that no operation may ignore. In all these lists, a name that ends in `*` is a prefix, and
-/// `name=value` matches only that value.
+/// Headers that ask for a guarantee, so that no operation may ignore them. In these header lists, a name that
+/// ends in `*` is a prefix, and `name=value` matches only that value.
 const GUARANTEE_HEADERS: &str =
     "x-amz-server-side-encryption* x-amz-expected-bucket-owner x-amz-security-token";
 /// Headers that a modifying operation may not ignore. Reads are exempt, because caches add conditions to any
@@ -40,7 +40,7 @@ const SELECTORS: &str = "abac accelerate acl analytics annotation attributes buc
     renameObject replication requestPayment restore retention select session tagging torrent uploadId uploads \
     versionId versioning versions website";
 
-/// The selectors of supported operations that a SigV2 signature does not cover.
+/// The query parameters that select a supported operation, but that a SigV2 signature does not cover.
 const UNSIGNED_BY_V2: &str = "attributes legal-hold retention";
 
 /// Checksum headers, which every operation accepts.
@@ -62,8 +62,8 @@ const PUBLIC: &str = "x-amz-acl=public-read";
 /// Headers that set the object lock of a new object.
 const LOCK: &str = "x-amz-object-lock-mode x-amz-object-lock-retain-until-date x-amz-object-lock-legal-hold";
 
-/// The supported operations, whether each modifies anything, and which guarantee headers and `?selectors`
-/// each accepts.
+/// The supported operations. Each has its name, whether it modifies anything, and the headers and
+/// `?parameters` that it accepts out of those that may not be ignored.
 const OPERATIONS: &[(&str, bool, &[&str])] = &[
     ("GetObject", false, &[VERSION, "?partNumber"]),
     ("PutObject", true, &[WRITE_IF, CHUNKS, LOCK, PUBLIC]),
@@ -111,7 +111,8 @@ const OPERATIONS: &[(&str, bool, &[&str])] = &[
     ("DeleteBucketTagging", true, &["?tagging"]),
 ];
 
-/// Keywords in the names of rejected operations and headers, each with the EggsFS alternative.
+/// Keywords in the names of rejected operations and headers, each with a hint about what to use in EggsFS
+/// instead.
 const ALTERNATIVES: [(&str, &str); 5] = [
     (
         "acl grant policy publicaccess ownership",
@@ -184,7 +185,8 @@ impl<'a> Head<'a> {
         self.query.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
     }
 
-    /// Checks what must hold before `s3s` verifies the signature.
+    /// Determines how the request is signed, and makes the checks that must pass before `s3s` verifies the
+    /// signature.
     pub fn signing(&self) -> Result<Signing> {
         let authorization = self.header("authorization")?;
         // `s3s` does not check the date of a SigV2 header signature, so such a request could be replayed
@@ -209,7 +211,8 @@ impl<'a> Head<'a> {
             (Some(value), false) => (Signing::Header, Some(signed_in_header(value)?)),
             (Some(_), true) => refuse!(InvalidArgument, "a request must have only one signature"),
         };
-        // `s3s` would store the frames of such a body as its contents.
+        // Detect a chunked body that is not signed as one, because `s3s` would store its chunk framing as
+        // part of the contents.
         let is_chunked = payload.starts_with("STREAMING-")
             || self.header("x-amz-trailer")?.or(self.header("x-amz-decoded-content-length")?).is_some();
         if is_chunked && !matches!(signing, Signing::Chunks { .. }) {
@@ -219,7 +222,8 @@ impl<'a> Head<'a> {
             );
         }
         let Some(signed) = signed else { return Ok(signing) };
-        // `s3s` would copy the value of a header each time that it is listed.
+        // Reject a signed header that is listed twice, because `s3s` would copy its value each time that it
+        // is listed.
         let mut listed = BTreeSet::new();
         if !signed.split(';').all(|name| listed.insert(name)) {
             refuse!(InvalidRequest, "a signed header is listed twice");
@@ -279,7 +283,8 @@ impl<'a> Head<'a> {
     /// Returns the headers that a presigned URL carries as parameters.
     pub fn headers_in_url(&self) -> impl Iterator<Item = (String, &'a str)> {
         let all = self.query.iter().map(|(name, value)| (name.to_ascii_lowercase(), value.as_str()));
-        // If this parameter is absent, a checksum other than the SDK's default was chosen by the signer.
+        // Detect whether the SDK added the checksum by itself. Without `x-amz-sdk-checksum-algorithm`, a
+        // checksum other than the SDK's default was chosen by the signer.
         let is_sum_of_sdk = self.parameter("x-amz-sdk-checksum-algorithm").is_some()
             || self.query.iter().any(|(name, _)| name.eq_ignore_ascii_case("x-amz-checksum-crc32"));
         all.filter(|(name, value)| name.starts_with("x-amz-") && !lists(PRESIGNING, name, value))
@@ -292,7 +297,8 @@ impl<'a> Head<'a> {
             refuse!(NotImplemented, "{name} is not supported{}", alternative_hint(name));
         };
         let operation = Operation { name, changes };
-        // A URL for one prefix would list the whole bucket, and one for an upload would lock the object.
+        // SigV2 leaves these parameters unsigned, so a URL for listing one prefix could list the whole
+        // bucket, and a URL for an upload could lock the object.
         let is_unsigned = |(parameter, value): &(String, String)| lists(UNSIGNED_BY_V2, parameter, value);
         if self.is_v2_url() && (operation.lists() || self.query.iter().any(is_unsigned)) {
             refuse!(
@@ -304,7 +310,7 @@ impl<'a> Head<'a> {
             [CHECKSUMS, DEFAULTS].iter().chain(takes).any(|list| lists(list, what, value))
         };
         for (header, value) in self.headers {
-            // `s3s` would panic when it decodes this word.
+            // Reject the word `=?=` in metadata, because `s3s` would panic when it decodes that word.
             if header.starts_with("x-amz-meta-") && value.split_whitespace().any(|word| word == "=?=") {
                 refuse!(InvalidArgument, "the header {header} is not valid RFC 2047 encoding");
             }
@@ -322,8 +328,9 @@ impl<'a> Head<'a> {
             }
         }
         for (parameter, value) in self.query {
-            // S3 keeps gaining operations, and `DELETE /bucket?new` must not delete the bucket. S3 leaves
-            // names that start with `x-` to clients.
+            // Treat an unknown parameter without a value as a new operation: S3 keeps gaining operations, and
+            // `DELETE /bucket?new` must not delete the bucket. Names that start with `x-` are exempt, because
+            // S3 leaves them to clients.
             let may_be_new = changes && value.is_empty() && !parameter.to_ascii_lowercase().starts_with("x-");
             let selects = may_be_new || lists(SELECTORS, parameter, value);
             if selects && !is_taken(&format!("?{parameter}"), value) {

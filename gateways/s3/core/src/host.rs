@@ -8,7 +8,8 @@ pub fn domain(text: &str) -> std::result::Result<String, String> {
     let is_label = |label: &str| {
         !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
     };
-    // Under such a domain, the beginning of an IP address would be a bucket.
+    // Reject a domain that ends in a number, because the beginning of an IP address would then be taken for a
+    // bucket name.
     let ends_in_number = text.rsplit('.').next().is_some_and(|last| last.parse::<u64>().is_ok());
     if ends_in_number || !text.split('.').all(is_label) {
         return Err("a host name without a scheme or a port is expected, such as s3.example.com".to_owned());

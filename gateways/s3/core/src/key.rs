@@ -63,7 +63,8 @@ pub fn beside(name: &[u8]) -> Option<Bytes> {
     (name.len() + BESIDE.len() <= NAME_BYTES_MAX).then(|| [name, BESIDE].concat().into())
 }
 
-/// Whether a name is one that [`beside`] gives.
+/// Returns whether a name is the alternative file name that [`beside`] gives an object whose own name is
+/// taken by a directory.
 pub fn is_beside(name: &[u8]) -> bool {
     name.ends_with(BESIDE)
 }

@@ -1,8 +1,8 @@
 //! Maps lifecycle rules to and from the `expire` and `noncurrent` policies (ADR 0082).
 //!
-//! Only the policies have an effect. A note on the bucket stores the rules as they were submitted, to
-//! preserve what policies lack: ids, disabled rules and spelling. [`Configuration::policies`] converts rules
-//! to policies, and [`Configuration::showing`] converts them back.
+//! Only the policies have an effect. An extended attribute of the bucket (the note) stores the rules as they
+//! were submitted, to preserve what policies lack: ids, disabled rules and spelling.
+//! [`Configuration::policies`] converts rules to policies, and [`Configuration::showing`] converts them back.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,8 +20,8 @@ use crate::refusal::{Result, refuse};
 pub const NOTE: &str = eggs_proto::names::LIFECYCLE;
 /// The policies that rules set on the directories of their prefixes.
 pub const WORDS: [Lifetime; 2] = [Lifetime::Expire, Lifetime::Noncurrent];
-/// Maximum size of the note. A bucket's attributes are limited to 64 KiB, which must also hold its tags and
-/// CORS rules.
+/// Maximum size of the stored lifecycle configuration. A bucket's attributes are limited to 64 KiB, which
+/// must also hold its tags and CORS rules.
 const NOTE_BYTES_MAX: usize = 32 << 10;
 /// Maximum length of a rule's id, as in S3.
 const ID_CHARS_MAX: usize = 255;
@@ -29,7 +29,8 @@ const DAY_NS: u64 = 24 * 3600 * 1_000_000_000;
 /// Larger numbers of days do not fit into a policy, and are clamped to this.
 const DAYS_MAX: u32 = 200_000;
 
-/// The XML form in which a rule specified its prefix. Programs that manage buckets compare it.
+/// The XML form in which a rule specified its prefix. Programs that manage buckets compare the form that they
+/// read back with the one that they sent.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PrefixSpelling {
@@ -78,7 +79,8 @@ pub struct Configuration {
 pub struct Policies {
     /// The lifetimes, keyed by directory prefix. A prefix is empty or ends with a slash.
     pub words: BTreeMap<(String, Lifetime), u64>,
-    /// `expire` of the bucket's `.eggs-uploads`.
+    /// The `expire` policy of the bucket's `.eggs-uploads` directory, which has its unfinished multipart
+    /// uploads.
     pub uploads_ns: Option<u64>,
 }
 
@@ -232,9 +234,9 @@ impl Configuration {
         Policies { words, uploads_ns: self.shortest_abort_days().map(nanoseconds) }
     }
 
-    /// Returns the policies after these rules are submitted. A directory can have a longer time than an
-    /// ancestor, which rules cannot express. The directory keeps that time if a client resubmits the rules
-    /// that it was shown for it.
+    /// Returns the policies that apply after these rules are submitted. A directory's policy can have a
+    /// longer lifetime than an ancestor's, which rules cannot express. The directory keeps that lifetime if a
+    /// client resubmits the rules that it was shown for the directory.
     pub fn policies_after(&self, noted: Configuration, actual: &Policies) -> Policies {
         let shown = noted.showing(actual).policies();
         let mut wanted = self.policies();
@@ -249,8 +251,8 @@ impl Configuration {
         wanted
     }
 
-    /// Returns the rules that describe these policies. Rules in the note that agree with the policies stay
-    /// exactly as they were submitted.
+    /// Returns the lifecycle rules that describe the `actual` policies. Stored rules that agree with the
+    /// policies stay exactly as they were submitted.
     #[must_use]
     pub fn showing(mut self, actual: &Policies) -> Configuration {
         // Process parents first, because a rule's effect on its directory depends on the rules above it.
@@ -309,7 +311,8 @@ impl Configuration {
     }
 
     /// Returns the age at which the janitor aborts an upload for a key. All uploads share one directory,
-    /// whose policy has the shortest time of all rules, so the note can only make an upload last longer.
+    /// whose policy has the shortest time of all rules, so the stored rules can only make an upload last
+    /// longer.
     pub fn upload_age_ns(&self, key: &str, policy_ns: u64) -> u64 {
         let covering = self.rules.iter().filter(|rule| rule.covers(key));
         match covering.filter_map(|rule| rule.abort_days).min() {

@@ -18,7 +18,8 @@ use crate::key::{self, KEY_BYTES_MAX, NAME_BYTES_MAX};
 pub const ITEMS_MAX: usize = 1000;
 /// Maximum number of directories that are prefetched before the walk enters them.
 const AHEAD_MAX: usize = 8;
-/// Page size for a directory that contains directories. It is small because each of those yields many keys.
+/// Page size for a directory that contains subdirectories. The size is small because each subdirectory yields
+/// many keys.
 const FEW_ENTRIES: usize = 64;
 
 #[derive(Debug, Clone, Default)]
@@ -75,12 +76,12 @@ pub struct Page<T> {
     /// The entries, starting with the names in `earlier` that exist.
     pub entries: Vec<(Bytes, Node<T>)>,
     pub has_more: bool,
-    /// Whether the page has no living entries.
+    /// Whether the page has no entries other than deleted ones.
     pub is_empty: bool,
 }
 
 impl<T> Page<T> {
-    /// A page of living entries.
+    /// Creates a page of current, undeleted entries.
     pub fn new(entries: Vec<(Bytes, Node<T>)>, has_more: bool) -> Page<T> {
         Page { is_empty: entries.is_empty(), entries, has_more }
     }
@@ -109,7 +110,7 @@ struct Level<T> {
     next: Read,
     has_more: bool,
     has_directories: bool,
-    /// Held-back entries, keyed by the text that they add to `key`.
+    /// Entries that were read but wait for their turn in key order, keyed by the text that they add to `key`.
     waiting: BTreeMap<String, Node<T>>,
 }
 
@@ -132,7 +133,7 @@ pub struct Lister<T> {
     levels: Vec<Level<T>>,
     /// The pages that were received but not used yet, by directory.
     pages: BTreeMap<u64, Page<T>>,
-    /// The items so far. This holds one more than the query asks for if there are more.
+    /// The items so far. If more items follow the page, this has one more than the query asks for.
     items: Vec<Item<T>>,
     /// Number of directories that the walk has finished.
     finished: usize,
@@ -204,7 +205,8 @@ impl<T> Lister<T> {
         self.query.items_max + 1 - self.items.len()
     }
 
-    /// Advances `passed`. Call this only while no held-back entry of the innermost directory is due.
+    /// Advances `passed`, the key up to which the listing is complete. Call this only while no waiting entry
+    /// of the innermost directory is due to be listed.
     fn note_passed(&mut self) {
         if let Some(passed) = self.levels.last().and_then(Level::read_until).filter(|new| *new > self.passed)
         {
@@ -240,7 +242,8 @@ impl<T> Lister<T> {
         let rest = &rest[..rest.floor_char_boundary(NAME_BYTES_MAX + 1)];
         let rest = rest.split('\0').next().unwrap_or_default();
         let (name, is_inside) = rest.split_once('/').map_or((rest, false), |(name, _)| (name, true));
-        // The keys of directory `a` sort after the key `a-b`, but its name sorts before.
+        // Look up the directories whose names sort earlier too: the keys in directory `a` sort after the key
+        // `a-b`, but the name `a` sorts before it.
         let ends = (1..=name.len()).filter(|&end| name.as_bytes().get(end).is_none_or(|&byte| byte < b'/'));
         let earlier = ends.map(|end| &name[..end]).filter(|name| name.starts_with(prefix));
         let earlier = earlier.filter(|name| key::of_name(name.as_bytes(), false).is_some());

@@ -15,8 +15,8 @@ const GOVERNANCE: &str = "GOVERNANCE";
 const SECOND_NS: u64 = 1_000_000_000;
 const DAY_NS: u64 = 24 * 3600 * SECOND_NS;
 const YEAR_DAYS: u64 = 365;
-/// Added to a whole number of years that was given in days, so that it is read back as days and Terraform
-/// sees no change.
+/// One second, added to a retention that was given in days but equals a whole number of years. The retention
+/// is then read back as days, so Terraform sees no change.
 const IN_DAYS_NS: u64 = 1_000_000_000;
 /// Maximum default retention, as in S3.
 const DAYS_MAX: u64 = 100 * YEAR_DAYS;

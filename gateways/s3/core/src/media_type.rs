@@ -8,7 +8,7 @@ use crate::record::Record;
 /// The type of a file about which nothing is known.
 pub const UNKNOWN: &str = "application/octet-stream";
 
-/// Types with their extensions. `ts` is missing, because it means both TypeScript and video.
+/// Media types with their file extensions. `ts` is omitted, because it means both TypeScript and video.
 const TYPES: &[(&str, &[&str])] = &[
     ("application/epub+zip", &["epub"]),
     ("application/gzip", &["gz", "tgz"]),
@@ -75,13 +75,13 @@ pub fn of_name(name: &[u8]) -> &'static str {
     TYPES.iter().find(|(_, extensions)| extensions.iter().any(is_it)).map_or(UNKNOWN, |(known, _)| known)
 }
 
-/// Whether a type of [`of_name`] is text.
+/// Returns whether a media type returned by [`of_name`] is text.
 pub fn is_text(media_type: &str) -> bool {
     media_type.starts_with("text/")
         || ["json", "sql", "toml", "xml", "yaml"].iter().any(|syntax| media_type.ends_with(syntax))
 }
 
-/// Returns the type of the file with this name and record.
+/// Returns the media type of the file with this name and S3 metadata record.
 pub fn of<'a>(name: &[u8], record: &'a Record) -> &'a str {
     record.headers.get("content-type").map_or_else(|| of_name(name), String::as_str)
 }

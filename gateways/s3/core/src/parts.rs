@@ -83,7 +83,8 @@ pub fn copied_range(header: Option<&str>, size: u64) -> Result<Range<u64>> {
     }
 }
 
-/// Joins neighbouring ranges of one file, so that a copy in many parts becomes one piece.
+/// Joins neighbouring ranges of one source file, so that a copy in many parts becomes one shared range
+/// (piece).
 pub fn joined(mut ranges: Vec<(u64, Range<u64>)>) -> Vec<(u64, Range<u64>)> {
     ranges.dedup_by(|(file, range), (last, before)| {
         let follows = file == last && range.start == before.end;

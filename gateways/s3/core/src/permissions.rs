@@ -18,8 +18,8 @@ const OTHERS_READ: u32 = 0o005;
 pub fn would_be_lost(own: &Permissions, parent: &Permissions, again: &Permissions) -> bool {
     let come_back = (own.mode, own.uid, own.gid) == (again.mode, again.uid, again.gid)
         && [ACCESS, DEFAULT].into_iter().all(|name| acl(own, name) == acl(again, name));
-    // Only the top of a user's tree has an owner that differs from its parent's, so the rest of the tree can
-    // be removed.
+    // Compare with the parent's owner. Only the top directory of a user's tree has an owner that differs from
+    // its parent's, so the rest of the tree can be removed.
     let has_own_owner = own.uid != parent.uid && own.uid != again.uid;
     let would_open = again.mode & !own.mode & reachable_below(parent) != 0;
     !come_back && (has_own_owner || would_open || adds_to(own, parent))
@@ -32,7 +32,7 @@ fn reachable_below(parent: &Permissions) -> u32 {
     of_group | of_others
 }
 
-/// Whether a directory is closed or shared in a way that its parent is not.
+/// Returns whether a directory restricts or shares access in a way that its parent does not.
 fn adds_to(own: &Permissions, parent: &Permissions) -> bool {
     let is_closed = parent.mode & !own.mode & (GROUP_READS | OTHERS_READ) != 0;
     let is_unusual = own.mode & !parent.mode & UNUSUAL != 0;
@@ -45,7 +45,8 @@ fn adds_to(own: &Permissions, parent: &Permissions) -> bool {
 
 fn favours_group(&Permissions { mode, uid, gid, .. }: &Permissions) -> bool {
     let only_group_reads = mode & GROUP_READS != 0 && mode & OTHERS_READ != OTHERS_READ;
-    // Users with a group of their own usually have the umask 002.
+    // Group write permission does not indicate sharing if the group is the user's own, because such users
+    // usually have the umask 002.
     let team_writes = mode & GROUP_WRITES != 0 && gid != uid;
     mode & SETGID != 0 || only_group_reads || team_writes
 }

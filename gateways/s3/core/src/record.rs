@@ -14,7 +14,7 @@ use crate::refusal::{Result, refuse};
 /// Marks a directory that exists only for the keys below it, and is removed with the last of them.
 pub const IMPLIED: &str = "eggs.s3.implied";
 
-/// The headers that an object keeps.
+/// The request headers that are stored with an object.
 pub const HEADERS: [&str; 6] = [
     "cache-control",
     "content-disposition",
@@ -27,8 +27,8 @@ pub const HEADERS: [&str; 6] = [
 /// stored headers.
 const METADATA_BYTES_MAX: usize = 2 << 10;
 const HEADER_BYTES_MAX: usize = 8 << 10;
-/// An object's part sizes are not stored if they change more often than this, because a file's attributes are
-/// limited to 64 KiB.
+/// Maximum number of runs of equally sized parts. An object with more runs does not store its part sizes,
+/// because a file's attributes are limited to 64 KiB.
 const RUNS_MAX: usize = 1000;
 /// Part checksums are not stored if there are more than this, because every listing carries them.
 const PART_SUMS_MAX: usize = 100;
@@ -81,8 +81,8 @@ impl Sum {
     }
 }
 
-/// The record format version, which determines how [`properties::drop_notes`] finds the notes of an object. A
-/// record written by 0.3.0 has no version, and its object has no [`NOTED`].
+/// The record format version, which determines how [`properties::drop_notes`] finds an object's S3 metadata
+/// attributes (notes). A record written by 0.3.0 has no version, and its object has no [`NOTED`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordFormatVersion(Option<u8>);
 
@@ -108,8 +108,8 @@ impl Default for RecordFormatVersion {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Record {
-    /// The size and CRC of the contents that the record describes. Mounts of version 0.3.0 carry the record
-    /// over to other contents.
+    /// The size and CRC of the contents that the record describes. They are needed because mounts of version
+    /// 0.3.0 keep the record when the contents change.
     pub of: (u64, u32),
     /// The ETag, without quotes.
     pub etag: String,
@@ -117,7 +117,8 @@ pub struct Record {
     pub headers: BTreeMap<String, String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sum: Option<Sum>,
-    /// Runs of parts: their size, and how many there are.
+    /// The part sizes, run-length encoded: each entry has a size and the number of consecutive parts with
+    /// that size.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub parts: Vec<(u64, u32)>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -128,7 +129,8 @@ pub struct Record {
     /// For a part that shares another file's bytes, that file and the offset in it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub source: Option<(u64, u64)>,
-    /// For a copied part, whether its object must not get the readers that a new key would get.
+    /// For a copied part, whether the finished object must not be readable by the users who could normally
+    /// read a new key.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_private: bool,
     /// For an upload, its key. An upload's `sum` holds the checksum type instead of a value.
@@ -213,8 +215,8 @@ pub fn find<'a>(xattrs: &'a Xattrs, name: &str) -> Option<&'a Bytes> {
     xattrs.iter().find(|(known, _)| known == name).map(|(_, value)| value)
 }
 
-/// Removes notes that describe other contents than a file with this size and CRC. The headers are kept,
-/// because 0.3.0 served them.
+/// Removes the S3 metadata attributes (notes) if they do not describe a file with this size and CRC. The
+/// headers are kept, because 0.3.0 served them.
 pub fn drop_outdated(xattrs: &mut Xattrs, of: (u64, u32)) {
     let stored = find(xattrs, RECORD).and_then(|json| serde_json::from_slice::<Record>(json).ok());
     let Some(Record { headers, .. }) = stored.filter(|stored| stored.of != of) else { return };

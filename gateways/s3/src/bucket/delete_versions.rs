@@ -13,7 +13,7 @@ use super::{Bucket, Prune, TRIES_MAX, VersionLookup};
 use crate::callers::Callers;
 use crate::error::{InS3 as _, QUOTA_EXCEEDED, failed, is_race};
 
-/// The mode of a marker's empty file, which no program opens.
+/// The mode of a delete marker's empty file, which no program opens.
 const MARKER_MODE: u32 = 0o600;
 /// Maximum number of keys in one directory whose replaced versions are dropped concurrently.
 const DROPS_IN_FLIGHT: usize = 16;
@@ -50,7 +50,7 @@ impl Bucket {
         reached: Reached,
         names: &[Bytes],
     ) -> S3Result<Vec<S3Result<DeletionOutcome>>> {
-        // No key leads through a link.
+        // A key cannot lead through a symbolic link, so there is nothing to delete.
         if names.is_empty() || !(reached.inode.is_directory() || reached.inode.is_file()) {
             return Ok(names.iter().map(|_| Ok(DeletionOutcome::Plain)).collect());
         }
@@ -62,7 +62,8 @@ impl Bucket {
         for _ in 0..TRIES_MAX {
             if is_missing {
                 directory = match self.make_directories(path, None).await {
-                    // These keys have no objects, and deleting must work in a full tree.
+                    // Skip the delete markers if a quota prevents creating their directories. These keys have
+                    // no objects, and deleting must work in a tree that is over its quota.
                     Err(error) if error.code().as_str() == QUOTA_EXCEEDED => {
                         for &number in &left {
                             results[number] = Ok(DeletionOutcome::Plain);
@@ -80,7 +81,7 @@ impl Bucket {
                         which = if marked.has_unlinked { Prune::Emptied } else { which };
                         results[number] = Ok(DeletionOutcome::Marker(marked.id));
                     }
-                    // A directory or a link leaves no name for the marker.
+                    // A directory or a symbolic link occupies the name, so no delete marker can be created.
                     Err(error) if error.is_exists() && !has_object(&directory, &names[number]).await? => {
                         results[number] = Ok(DeletionOutcome::Plain);
                     }
@@ -91,7 +92,7 @@ impl Bucket {
             if left.is_empty() {
                 break;
             }
-            // Another deletion may have pruned it.
+            // Another deletion may have removed the directory because it was empty.
             is_missing = true;
         }
         let is_null =

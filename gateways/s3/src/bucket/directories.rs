@@ -1,4 +1,4 @@
-//! Directories that exist only for the keys below them, and those that are objects.
+//! Creates directories: ones that exist only as parents of keys, and ones that are objects themselves.
 
 use std::time::SystemTime;
 
@@ -22,8 +22,8 @@ impl Bucket {
         self.make_directories_along(names, own, &[]).await
     }
 
-    /// Creates missing directories. Under versioning it prefers reviving removed directories to creating new
-    /// ones, especially the directories in `way`.
+    /// Creates missing directories. Under versioning, undeleting a removed directory is preferred to creating
+    /// a new one, especially for the removed ancestor directories in `way`.
     pub(super) async fn make_directories_along(
         &self,
         names: &[Bytes],

@@ -17,7 +17,8 @@ use s3s::S3Result;
 use super::{Bucket, Prune};
 use crate::error::{InS3 as _, if_found};
 
-/// Maximum number of directory page requests in the level-by-level search for policies that no rule has set.
+/// Maximum number of directory page requests in the breadth-first search for lifetime policies that no
+/// lifecycle rule has set.
 const PAGES_MAX: usize = 1024;
 /// Maximum number of directories that the search for policies visits.
 const DIRECTORIES_MAX: usize = 1 << 16;
@@ -31,13 +32,13 @@ type LifetimeValues = Vec<(Lifetime, Option<u64>)>;
 struct LifecycleUpdateProgress {
     /// The changed directories, with their previous values.
     changed: Vec<(InodeId, LifetimeValues)>,
-    /// Paths that were created, or that may no longer be needed.
+    /// Paths of directories that were created, or that may no longer be needed.
     paths: Vec<Vec<Bytes>>,
 }
 
 pub struct FirstDirectories {
     prefixes: BTreeMap<InodeId, String>,
-    /// The `.eggs-uploads` of the areas further down.
+    /// The `.eggs-uploads` directories of the access areas (trees with their own grants) further down.
     pub uploads: Vec<InodeId>,
 }
 
@@ -66,9 +67,9 @@ impl Bucket {
         Ok((noted, policies))
     }
 
-    /// Returns the directories nearest to the top, with their prefixes. A search is needed because only
-    /// daemons can ask a shard for all directories with policies. Directly below the top, only names that
-    /// start with `begin` are entered.
+    /// Returns the directories nearest to `top`, with their key prefixes. A search is needed because only
+    /// daemons can ask a shard for all directories with policies. Directly below `top`, only names that start
+    /// with `begin` are entered.
     pub async fn first_directories(&self, top: InodeId, begin: &str) -> S3Result<FirstDirectories> {
         let mut uploads = Vec::new();
         let upkeep = Upkeep::new(&self.caller.client);
@@ -118,8 +119,8 @@ impl Bucket {
         result
     }
 
-    /// Sets the policies, and writes the note last. If the gateway dies in between, a retried request can
-    /// still find the directories of the previous rules.
+    /// Sets the policies, and then stores the submitted rules on the bucket. If the gateway dies in between,
+    /// a retried request can still find the directories of the previous rules.
     async fn replace_lifecycle(
         &self,
         rules: &Configuration,
@@ -159,7 +160,8 @@ impl Bucket {
         }
     }
 
-    /// Marks the ancestors of a prefix, so that renaming one of them checks for the prefix's rule.
+    /// Marks the ancestor directories of a lifecycle rule's prefix, so that a rename of one of them checks
+    /// for that rule.
     async fn mark_above(&self, names: &[Bytes]) -> S3Result<()> {
         for depth in 1..names.len() {
             let Some(above) = self.directory(&names[..depth]).await? else { break };
@@ -182,8 +184,8 @@ impl Bucket {
         let Some(found) = if_found(client.stat_inode(directory).await)? else { return Ok(()) };
         let own = found.policies.and_then(|own| own.retention).unwrap_or_default();
         let is_waiting = |former: &&pb::FormerKept| former.until > client.now().0;
-        // A directory remembers only a few changes per day, whereas S3 has no such limit. Setting "forever"
-        // clears them immediately, because it retains more.
+        // A directory remembers only a few policy changes per day, whereas S3 has no such limit. Setting the
+        // lifetimes to "forever" first clears the remembered changes immediately, because it retains more.
         if own.before.iter().filter(is_waiting).count() >= FORMER_KEPT_MAX {
             let at_once = LifetimeChange::new().at_once(true);
             let forever = words.iter().fold(at_once, |change, &(word, _)| change.set(word, Duration::MAX));

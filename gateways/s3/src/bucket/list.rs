@@ -76,9 +76,9 @@ impl Bucket {
         page
     }
 
-    /// Returns whether an error is for an entry that has left the caller's area. A snapshot may have entries
-    /// that were moved out before the directory became an area. Such a file is omitted, and such a directory
-    /// appears empty.
+    /// Returns whether an error is for an entry that has left the caller's access area (a tree with grants).
+    /// A snapshot may have entries that were moved out before the directory became an access area. Such a
+    /// file is omitted, and such a directory appears empty.
     fn has_left(&self, error: &S3Error) -> bool {
         !self.at.is_unset() && *error.code() == S3ErrorCode::AccessDenied
     }
@@ -124,11 +124,12 @@ impl Bucket {
         let (earlier, listed) = tokio::join!(earlier, listing.next_page());
         let listed = if_found(listed)?.flatten();
         let has_more = listed.is_some() && !listing.has_ended();
-        // Check now, because the next page uses a new listing, which would not know that this one lacks
-        // collected names.
+        // Check now whether garbage collection has removed names from this page, because the next page uses a
+        // new listing, which would not notice.
         listing.check_whole().s3()?;
         let mut listed = listed.unwrap_or_default();
-        // A page must not end between the two names of an object, which may move back to the first.
+        // A page must not end between the two possible file names of an object, because the object may move
+        // back to the first name.
         if has_more && listed.len() > 1 {
             listed.pop_if(|last| !key::is_beside(&last.name));
         }

@@ -64,7 +64,7 @@ impl Bucket {
         }
     }
 
-    /// Whether a version or a delete marker is left, also in removed directories.
+    /// Returns whether the bucket still has a version or a delete marker, including in removed directories.
     pub async fn has_versions(&self) -> S3Result<bool> {
         VersionPageReader::new(self, self.key_place(&[]).await?, HistoryAccess::Shown).has_versions().await
     }

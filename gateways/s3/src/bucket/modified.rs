@@ -26,7 +26,8 @@ pub(super) fn dated(mut found: Metadata, named_at: Time) -> Metadata {
     found
 }
 
-/// Fixes a version's times at `since`, so that later changes to its file do not affect them.
+/// Sets a version's creation and change times to `since`, so that later changes to its file do not affect
+/// them.
 pub(super) fn of_version(file: Metadata, since: Time) -> Metadata {
     Metadata { created_at: since, changed_at: since, ..file }
 }
@@ -41,7 +42,8 @@ impl Object {
         if self.metadata.is_directory() {
             return created_at;
         }
-        // The names of a file with hard links stay while it gets new versions.
+        // Use the change time for a file with hard links, because its directory entries stay the same when it
+        // gets new versions.
         if self.metadata.anchor().is_some() {
             return created_at.max(changed_at);
         }
@@ -50,8 +52,9 @@ impl Object {
 }
 
 impl Bucket {
-    /// Returns whether a client that knows the object by `date` may have other contents, because HTTP dates
-    /// have whole seconds. The answer comes from history, so collected versions are not considered.
+    /// Returns whether a client whose copy of the object is dated `date` may have different contents, which
+    /// is possible because HTTP dates have whole seconds. The answer comes from history, so garbage-collected
+    /// versions are not considered.
     pub async fn is_ambiguous(&self, key: &str, found: &Found, date: i64) -> S3Result<bool> {
         let Some(name) = found.name.as_ref().filter(|_| date == seconds(found.object.modified())) else {
             return Ok(false);
@@ -77,7 +80,8 @@ impl Bucket {
         if ended.iter().any(is_other) {
             return Ok(true);
         }
-        // The key may have led through another directory.
+        // Look up the whole key as of just before, because its path may then have led through another
+        // directory.
         let before = Bucket { at: Time(file.created_at.0.saturating_sub(1)), ..self.clone() };
         let Ok(key) = Key::parse(key) else { return Ok(false) };
         let old = Box::pin(before.find(&key, false)).await.ok().flatten().map(|old| old.object);

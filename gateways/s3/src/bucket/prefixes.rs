@@ -19,11 +19,13 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use super::{Bucket, shown};
 use crate::error::InS3 as _;
 
-/// After this time, a listing shows the directories that are still undecided. A listing must not fail because
-/// of a shard that holds none of its names.
+/// Time limit for finding out which directories have no keys. After it, a listing shows the remaining
+/// directories as common prefixes, because a listing must not fail on account of a shard that stores none of
+/// its names.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) const SEARCHES_IN_FLIGHT: usize = 32;
-/// A directory is listed if it is still undecided after this many entries below it.
+/// Maximum number of entries searched for a key below a directory. If the search is still undecided then, the
+/// directory is listed as a common prefix.
 const ENTRIES_MAX: usize = 4096;
 const PAGE_ENTRIES: u32 = 64;
 
@@ -74,7 +76,8 @@ impl Bucket {
                 }
             }
             let metadata = client.stat_inode(directory).await.s3()?;
-            // A lifecycle rule makes the directory of its prefix, and S3 shows no prefix for a rule.
+            // Ignore policies that come from lifecycle rules. A rule creates the directory of its prefix, but
+            // S3 lists no prefix for a rule.
             let of_rules =
                 metadata.policies.as_ref().is_some_and(has_only_rules).then_some(Setting::Policies);
             match shown(metadata) {

@@ -17,14 +17,15 @@ use super::directories::implied;
 use super::{Bucket, second_name, shown};
 use crate::error::{InS3 as _, if_found, is_race};
 
-/// If the registry is silent for this long, an empty directory stays, and the deletion succeeds (WI-10).
+/// How long to wait for the registry to say whether an empty directory has settings. After that, the
+/// directory stays, and the deletion of the object still succeeds (WI-10).
 const SETTINGS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Which empty directories are removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Prune {
-    /// Only implied directories. The request deleted nothing, so an empty directory from a mount was already
-    /// an object, and stays.
+    /// Only directories that exist solely as parents of keys (implied). The request deleted nothing, so an
+    /// empty directory from a mount was already an object, and stays.
     Implied,
     /// Directories that the request has emptied.
     Emptied,
@@ -35,7 +36,7 @@ enum DirectoryRemoval {
     Done,
     /// The directory must stay.
     Kept,
-    /// Another client has filled, moved or removed it.
+    /// Another client has filled, moved or removed the directory.
     Overtaken,
 }
 
@@ -46,8 +47,8 @@ impl Bucket {
             return Ok(());
         };
         let is_empty = self.is_empty(&directory).await?;
-        // Under versioning, mark the directory as implied first, so that `revive` can restore it with the
-        // versions in it.
+        // Under versioning, first mark the directory as existing only for the keys below it (implied), so
+        // that `revive` can restore it with the versions in it.
         let goes_as_it_is = is_empty && self.versioned(&directory).is_none();
         if goes_as_it_is && self.remove(names, directory.inode()).await? == DirectoryRemoval::Done {
             self.prune(&names[..names.len() - 1], Prune::Emptied).await;
@@ -79,7 +80,8 @@ impl Bucket {
         }
     }
 
-    /// Returns whether the directory is gone.
+    /// Removes the last directory of this path, if it is empty and need not be kept. Returns whether the
+    /// directory is gone.
     async fn prune_last(&self, names: &[Bytes], which: Prune) -> S3Result<bool> {
         let Some(Reached { directory, metadata: Some(metadata), .. }) = self.directory(names).await? else {
             return Ok(true);
@@ -99,7 +101,8 @@ impl Bucket {
             }
             DirectoryRemoval::Kept | DirectoryRemoval::Overtaken => return Ok(false),
         }
-        // A removal is unconditional, so the directory may have become an object after it was checked.
+        // The removal was unconditional, so the directory may have become an object after it was checked. If
+        // so, create it again.
         let removed = if_found(self.caller.client.stat_inode(directory.inode()).await)?;
         if let Some(Shown::Always(object)) = removed.map(shown) {
             return self.put_directory(names, object.stored_xattrs()).await.map(|()| false);
@@ -135,8 +138,8 @@ impl Bucket {
         permissions::would_be_lost(&directory.permissions(), &parent, &again)
     }
 
-    /// Removes an empty directory. An object that moved to its second name because of the directory gets its
-    /// first name back.
+    /// Removes an empty directory. An object that was moved to an alternative file name, because the
+    /// directory had its name, gets that name back.
     async fn remove(&self, names: &[Bytes], meant: InodeId) -> S3Result<DirectoryRemoval> {
         let Some((name, above)) = names.split_last() else { return Ok(DirectoryRemoval::Kept) };
         if self.may_have_settings(meant).await? {

@@ -24,8 +24,8 @@ pub struct Place {
     replace: Replace,
     /// The inode that the name must refer to, or null for any.
     expected: InodeId,
-    /// The file that is replaced, or else the directory. `None`: a file is in the way, and the directory must
-    /// be looked up.
+    /// The inode that permissions are inherited from: the file that is replaced, or else the directory.
+    /// `None` means that a file blocks the path, and the directory must be looked up.
     inherits_from: Option<Metadata>,
     /// Whether only the owner may read the new file.
     pub is_private: bool,
@@ -75,7 +75,8 @@ impl Bucket {
             .metadata
             .clone()
             .filter(|found| found.inode == directory.inode() || (is_complete && found.is_file()));
-        // The program in the mount was first, and may rely on `O_EXCL`.
+        // Refuse if a program in a mount has created the name first, because that program may rely on
+        // `O_EXCL`.
         if let Some(file) = reached.metadata.filter(|_| is_complete && replace == Replace::Refuse)
             && self.is_placeholder(&directory, &name, &file).await?
         {
@@ -166,8 +167,8 @@ impl Bucket {
         mut place: Place,
         writer: &mut FileWriter,
     ) -> S3Result<(Place, Published)> {
-        // During the upload, the key may have gained an object under its other name, which the shard would
-        // not notice.
+        // During the upload, the key may have gained an object under its other possible file name, which the
+        // shard would not notice.
         place.is_complete &= place.replace != Replace::Refuse;
         for _ in 0..TRIES_MAX {
             if !place.is_complete {
@@ -180,8 +181,8 @@ impl Bucket {
             }
             match writer.publish_as(place.replace, place.expected).await {
                 Ok(published) => {
-                    // The directory with the first name may be gone by now. The object is already published,
-                    // so failures here are ignored.
+                    // Move the object to its plain name if the directory that had that name is gone by now.
+                    // The object is already published, so failures here are ignored.
                     if let Some(first) = key.file.as_ref().filter(|first| **first != place.name) {
                         let _ = second_name::settle(&place.directory, first).await;
                     }

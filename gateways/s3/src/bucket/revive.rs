@@ -24,9 +24,9 @@ fn default_acl(directory: &Metadata) -> Option<Bytes> {
 }
 
 impl Bucket {
-    /// Undeletes a directory with this name: the one on the `way` to a version being restored, or else the
-    /// most recently removed one if it was implied. Returns `None` if the caller should create a new
-    /// directory.
+    /// Undeletes a directory with this name: the one in `way`, the removed ancestors of a version being
+    /// restored, or else the most recently removed one if it existed only as a parent of keys. Returns `None`
+    /// if the caller should create a new directory.
     pub(super) async fn revive(
         &self,
         parent: &Directory,
@@ -52,7 +52,8 @@ impl Bucket {
         if (is_outdated || has_own_acl) && needed.is_none() {
             return Ok(None);
         }
-        // Settings have ended with their directory, and an upload must not bring them back.
+        // Do not undelete a directory that had settings. They ended with its removal, and an upload must not
+        // bring them back.
         let has_policies = metadata.policies.as_ref().is_some_and(|own| *own != Policies::default());
         if has_policies || self.may_have_settings(death.target).await.unwrap_or(true) {
             return Ok(None);

@@ -1,5 +1,6 @@
-//! The object `a` uses a second name while a directory is named `a`. Each move between the names is atomic,
-//! so only a listing, which reads both names together, can prove that the object does not exist.
+//! The object `a` is stored under an alternative file name (its second name) while a directory is named `a`.
+//! Each move between the names is atomic, so only a listing, which reads both names together, can prove that
+//! the object does not exist.
 
 use bytes::Bytes;
 use eggs_client::{Directory, InodeId, ListOptions, Reached, Replace};
@@ -10,7 +11,8 @@ use s3s::{S3Error, S3Result, s3_error};
 use super::Bucket;
 use crate::error::{if_found, unless_race};
 
-/// Number of entries read to cover both names. Only names that no key maps to can sort between the two.
+/// Number of entries read to cover both possible file names of a key. Only names that no key maps to can sort
+/// between the two.
 const ENTRIES_READ: u32 = 4;
 
 /// The kind of entry that a name refers to.
@@ -28,14 +30,14 @@ pub(super) enum NameTarget {
 pub(super) struct ObjectDestination {
     pub name: Bytes,
     pub reached: Reached,
-    /// The old version, if it has the second name. The write must fail if that version has moved back,
-    /// because it would hide the new one.
+    /// The old version, if it has the key's alternative file name. The write must fail if that version has
+    /// moved back to the plain name, where it would hide the new version.
     pub moving: Option<InodeId>,
 }
 
 impl Bucket {
-    /// Chooses the name for a write. A new version goes where the old one is, and a new object takes the
-    /// first name unless a directory has it.
+    /// Chooses the file name for a write. A new version goes where the old one is. A new object gets the
+    /// key's plain name, unless a directory has that name.
     pub(super) async fn destination(
         &self,
         directories: &[Bytes],
@@ -73,7 +75,7 @@ impl Bucket {
     }
 }
 
-/// Returns what both names of a key referred to at a single instant.
+/// Returns what the plain and the alternative file name of a key referred to at a single instant.
 pub(super) async fn targets(directory: &Directory, name: &Bytes) -> S3Result<(NameTarget, NameTarget)> {
     let mut listing =
         directory.list(ListOptions { prefix: name.clone(), page: ENTRIES_READ, ..Default::default() });
@@ -95,8 +97,8 @@ pub(super) fn in_the_way() -> S3Error {
     s3_error!(InvalidArgument, "this key conflicts with a link or another file")
 }
 
-/// Moves an object to its second name, so that a directory can have the first. It does nothing if another
-/// client was faster.
+/// Moves an object to its alternative file name, so that a directory can have the plain name. Does nothing if
+/// another client was faster.
 pub(super) async fn step_aside(directory: &Directory, name: &Bytes) -> S3Result<()> {
     let beside = key::beside(name).ok_or_else(in_the_way)?;
     match targets(directory, name).await? {
@@ -105,7 +107,8 @@ pub(super) async fn step_aside(directory: &Directory, name: &Bytes) -> S3Result<
         (NameTarget::Object(_), NameTarget::Object(older)) => {
             unless_race(directory.unlink_expected(&beside, older).await)?;
         }
-        // Another client is about to undo its move, as below.
+        // Another client has moved a directory to the alternative name by mistake, and is about to undo that
+        // move, as the code below does.
         (NameTarget::Object(_), NameTarget::Directory) => return Ok(()),
         (NameTarget::Placeholder, _) => {
             return Err(s3_error!(
@@ -123,8 +126,8 @@ pub(super) async fn step_aside(directory: &Directory, name: &Bytes) -> S3Result<
     Ok(())
 }
 
-/// Gives an object its first name back if that name is free. If a newer object has the name, the older one is
-/// deleted, so that it cannot reappear later.
+/// Moves an object from its alternative file name back to its plain name, if that is free. If a newer object
+/// has the plain name, the older one is deleted, so that it cannot reappear later.
 pub async fn settle(directory: &Directory, name: &Bytes) -> S3Result<()> {
     let Some(beside) = key::beside(name) else { return Ok(()) };
     match targets(directory, name).await? {

@@ -23,8 +23,8 @@ use super::prefixes::{SEARCHES_IN_FLIGHT, TIMEOUT};
 use super::{Bucket, parse_id, shown};
 use crate::error::{InS3 as _, if_found};
 
-/// Minimum number of entries to read from each map, even for a short listing, because many entries are not
-/// versions.
+/// Minimum number of entries to read from each list of current or deleted entries, even for a short listing,
+/// because many entries are not versions.
 const ENTRIES_MIN: usize = 128;
 /// Number of versions initially read for each key with hard links. The lister asks for more when it reaches
 /// the key.
@@ -56,11 +56,12 @@ struct Child {
     living: Option<InodeId>,
 }
 
-/// The reads of one request.
+/// Performs the directory reads of one version listing request.
 pub(super) struct VersionPageReader<'a> {
     bucket: &'a Bucket,
     history: HistoryAccess,
-    /// The place that the prefix resolves to, up to its last slash. Its number is 0.
+    /// The current and removed directories that the prefix resolves to, up to its last slash. The lister
+    /// knows them as directory number 0.
     top: Arc<KeyPlace>,
     /// The other directories, numbered from 1.
     children: Mutex<Vec<Child>>,
@@ -120,7 +121,7 @@ impl<'a> VersionPageReader<'a> {
         }
     }
 
-    /// Lists one page. `living` is the living directory at the top.
+    /// Lists one page of versions. `living` is the directory that currently exists at the top of the listing.
     pub async fn list(
         &self,
         query: Query,
@@ -254,14 +255,15 @@ impl<'a> VersionPageReader<'a> {
         Ok(Page { entries, has_more, is_empty })
     }
 
-    /// Reads a key with hard links separately, because the versions behind hard links are in their anchors.
+    /// Reads a key with hard links separately, because the versions of a hard-linked file are in its hidden
+    /// directory (anchor).
     async fn linked_key(&self, here: &KeyPlace, name: Bytes) -> S3Result<Named> {
         let versions = self.versions(here, &name, Bookmark::default(), FIRST_VERSIONS).await?;
         Ok((name, versions.into_node()))
     }
 
-    /// Reads a page of each map. The living map is read before and after the others, because files move
-    /// between them in both directions.
+    /// Reads a page of the current entries, and a page of each list of deleted entries. The current entries
+    /// are read both before and after the others, because files move between the lists in both directions.
     async fn maps(&self, place: &KeyPlace, read: &Read) -> S3Result<Vec<MapPage<InDirectory>>> {
         let client = &self.bucket.caller.client;
         let options = |limit: usize| ListOptions {
@@ -325,7 +327,8 @@ impl<'a> VersionPageReader<'a> {
         Ok(KeyVersionBatch { read, rest: some.rest.map(|rest| rest.to_string()) })
     }
 
-    /// Reads further versions of the marker's key. The key's first `depth` directories lead to the top.
+    /// Reads further versions of the marker's key. The key's first `depth` directories lead to the top
+    /// directory of the listing.
     async fn rest_of_key(&self, after: &Marker, depth: usize, limit: usize) -> S3Result<Key> {
         let Ok(key::Key { directories, file: Some(name) }) = key::Key::parse(&after.key) else {
             return Ok(Key::default());
@@ -347,7 +350,7 @@ impl<'a> VersionPageReader<'a> {
         self.versions(&here, &name, Bookmark::at(&next), limit).await
     }
 
-    /// Finds out which living directories are objects themselves.
+    /// Finds out which of the page's existing directories are objects themselves.
     async fn find_directory_objects(&self, page: &mut Page<Key>) -> S3Result<()> {
         let client = &self.bucket.caller.client;
         let mut stats = Vec::new();

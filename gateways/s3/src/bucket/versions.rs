@@ -1,4 +1,5 @@
-//! Finds the versions of a key. They are entries of its directories, also of removed ones (ADR 0080).
+//! Finds the versions of a key. They are entries in the directories that have had the key's path, including
+//! removed directories (ADR 0080).
 
 use bytes::Bytes;
 use eggs_client::internal::Internal;
@@ -32,8 +33,8 @@ pub fn parse_id(text: &str) -> S3Result<VersionId> {
 }
 
 impl Found {
-    /// Returns whether the living entry alone identifies the version. The key has referred to the entry since
-    /// `named_at`.
+    /// Returns whether the current directory entry alone identifies the version. The key has referred to the
+    /// entry since `named_at`.
     pub(super) fn has_plain_version(&self, named_at: Time) -> bool {
         self.current
             .as_ref()
@@ -71,13 +72,13 @@ impl Bucket {
         self.caller.key.key.id == ANONYMOUS
     }
 
-    /// Returns this bucket as accessed by the user that the caller acts as to read old versions and markers
+    /// Returns this bucket with the identity under which the caller reads old versions and delete markers
     /// (S3-8).
     pub async fn for_history(&self, callers: &Callers) -> S3Result<Bucket> {
         Ok(Bucket { caller: callers.for_history(&self.caller).await?, ..self.clone() })
     }
 
-    /// Returns the living and the removed directories that these names lead to.
+    /// Returns the existing and the removed directories that these names lead to.
     pub(super) async fn key_place(&self, names: &[Bytes]) -> S3Result<KeyPlace> {
         let path = [std::slice::from_ref(&self.name), names].concat();
         let (top, place) = tokio::join!(self.top(), self.internal().key_place(&self.caller.root, &path));
@@ -88,7 +89,7 @@ impl Bucket {
         Internal(&self.caller.client)
     }
 
-    /// Finds out which version an object is. It may have been replaced meanwhile.
+    /// Determines the version id of an object that was found. The object may have been replaced meanwhile.
     pub(super) async fn settle_id(&self, key: &Key, found: &mut Found) -> S3Result<()> {
         let Some((name, current)) = key.file.as_ref().zip(found.current.as_ref()) else { return Ok(()) };
         let file = found.object.metadata.inode.0;
@@ -106,8 +107,8 @@ impl Bucket {
         Ok(())
     }
 
-    /// Replaces a stand-in with the bytes and metadata of the version itself, because any writer can change
-    /// or forge a stand-in.
+    /// Replaces a stand-in, a file that only represents a version, with the bytes and metadata of the version
+    /// itself, because any writer can change or forge a stand-in.
     async fn show_original(&self, found: &mut Found, opens: bool) -> S3Result<()> {
         let Some(version) = &found.version else { return Ok(()) };
         let Some(reader) = if_found(self.caller.client.open_version(version).await)? else { return Ok(()) };

@@ -1,4 +1,5 @@
-//! The ACL of a bucket is computed from the grants to `anonymous`. A request can only confirm it.
+//! The ACL of a bucket is computed from the grants to `anonymous`. A request to set the ACL succeeds only if
+//! it matches the existing one.
 
 use s3s::dto::*;
 use s3s::{S3Result, s3_error};
@@ -7,7 +8,7 @@ use super::OperationContext;
 use crate::public::{self, Public};
 
 const ALL_USERS_URI: &str = "http://acs.amazonaws.com/groups/global/AllUsers";
-/// The remaining canned ACLs of S3.
+/// The canned ACLs of S3 other than `private` and `public-read`.
 const OTHER_CANNED: [&str; 6] = [
     "authenticated-read",
     "aws-exec-read",

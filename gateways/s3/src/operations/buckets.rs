@@ -48,7 +48,8 @@ pub async fn list(call: &mut OperationContext, input: ListBucketsInput) -> S3Res
     let continuation_token = found.keys().nth(count_max - 1).filter(|_| found.len() > count_max).cloned();
     let buckets = found.into_iter().take(count_max).map(|(name, created_at)| Bucket {
         name: Some(name),
-        // Programs rely on this field, and a directory above the grants may show no time.
+        // Always set the creation date, because programs rely on it. An ancestor of the caller's granted
+        // directories may show no time.
         creation_date: Some(eggs_client::system_time(created_at).unwrap_or(UNIX_EPOCH).into()),
         bucket_region: None,
     });
@@ -167,7 +168,8 @@ async fn check_may_end_policies(call: &OperationContext, directory: &Directory) 
             .any(|grant| grant.directory == InodeId::ROOT || directories.contains(&grant.directory.0));
         if is_admin { Role::Admin } else { Role::Writer }
     };
-    // A grant on the bucket itself would keep it from being removed.
+    // Suggest a grant on an ancestor, because a grant on the bucket itself would keep the bucket from being
+    // removed.
     let key = &call.caller.key.key;
     let path = if totals::quotas(&own).is_empty() { &key.root_path[..] } else { &b"/"[..] };
     let command = versioning::admin_command(&key.user, &String::from_utf8_lossy(path));

@@ -44,8 +44,8 @@ pub async fn complete(
     repeat(call, &input, upload.as_ref(), &done).await
 }
 
-/// Builds the response for an object that is already published. While its upload exists, the object may still
-/// lack its lock.
+/// Builds the response to a repeated request, whose object is already published. While the upload still
+/// exists, the object may lack its object lock.
 async fn repeat(
     call: &OperationContext,
     input: &CompleteMultipartUploadInput,
@@ -238,7 +238,7 @@ fn describe(
             sums::whole(algorithm, &values, &sizes)
         };
         let sum = sum.ok_or_else(lacking)?;
-        // The number of parts may be left out.
+        // The claimed checksum may omit the suffix with the number of parts.
         let is_same = |(algorithm, value): (Algorithm, String)| {
             algorithm == sum.0 && (value == sum.1 || sum.1.split('-').next() == Some(&value))
         };
@@ -253,8 +253,8 @@ fn describe(
     Ok(record)
 }
 
-/// Opens the files that hold the bytes. A copied part is replaced by its source, so that a copy in many parts
-/// becomes one piece again.
+/// Opens the files that hold the parts' bytes. A copied part is replaced by its source, so that a copy in
+/// many parts becomes one shared range (piece) again.
 async fn open(call: &OperationContext, parts: &[Object]) -> S3Result<Ranges> {
     let mut readers = BTreeMap::new();
     let sources = parts.iter().filter_map(|part| part.record.source).map(|(file, _)| InodeId(file));
@@ -300,7 +300,7 @@ async fn compose(
     ranges: &[(FileReader, Range<u64>)],
 ) -> S3Result<FileWriter> {
     writer.joins_files_in(&upload.directory);
-    // Never copy, because parts are large enough to be read in place.
+    // Always share the parts' data instead of copying it, because parts are large enough to be read in place.
     writer.borrow_within(PieceLimits { copy_bytes_max: 0, ..PieceLimits::default() });
     for (reader, range) in ranges {
         writer.write_range(reader, range.clone(), &mut drop).await.s3()?;

@@ -200,7 +200,8 @@ async fn write(
     let written = async {
         asked = lock::asked(call, &place.directory)?;
         let borrows = borrows(&place.directory, source).await?;
-        // The copy would take so long without a response that SDKs would resend the request.
+        // Refuse a large copy that cannot share data. It would take so long without a response that SDKs
+        // would resend the request.
         if !borrows && size > put::BODY_BYTES_MAX {
             return Err(s3_error!(
                 InvalidRequest,
@@ -239,7 +240,8 @@ pub async fn part(call: &mut OperationContext, input: UploadPartCopyInput) -> S3
     let (_reserved, span_limit) = reserve(call, &upload.directory, borrows, range.end - range.start).await?;
     let mut writer = room::begin_part(&bucket, &upload, &name, range.end - range.start).await?;
     writer.limit_spans(span_limit);
-    // A part is short-lived, so it may keep a source of any size alive.
+    // A part is short-lived, so it may share the data of a source of any size, even though that keeps the
+    // source from being collected.
     writer.borrow_within(PieceLimits {
         keeps_factor: u64::MAX,
         keeps_slack_bytes: u64::MAX,

@@ -114,8 +114,8 @@ async fn all(callers: &Callers, bucket: &Bucket, objects: &[ObjectIdentifier]) -
 }
 
 /// Deletes the requested versions of one key. Programs name versions in listing order, newest first, so they
-/// are deleted in reverse to keep each from briefly becoming the object. An implied marker goes first,
-/// because its id disappears with the version below it.
+/// are deleted in reverse to keep each from briefly becoming the current object. An implied delete marker is
+/// deleted first, because its id disappears with the version below it.
 async fn of_one_key(
     callers: &Callers,
     bucket: &Bucket,
@@ -229,7 +229,8 @@ async fn unless_changed(bucket: &Bucket, key: &Key, found: &Found) -> S3Result<O
     let Some(name) = name else {
         return bucket.delete_directory(&key.directories).await.map(|()| Some(DeletionOutcome::Plain));
     };
-    // An older object under the second name would reappear otherwise.
+    // First resolve any older object under the key's alternative file name, which would otherwise reappear
+    // after the deletion.
     if Some(name) == key.file.as_ref() {
         second_name::settle(directory, name).await?;
     }
@@ -245,8 +246,8 @@ async fn unless_changed(bucket: &Bucket, key: &Key, found: &Found) -> S3Result<O
     Ok(Some(DeletionOutcome::Plain))
 }
 
-/// Removes both names of each of these objects. Under versioning it adds markers instead, and skips the
-/// objects that have an id.
+/// Removes both possible file names of each of these objects. Under versioning, adds delete markers instead,
+/// and skips the objects that have a version id.
 async fn files(bucket: &Bucket, path: &[Bytes], batch: &[Batched]) -> S3Result<Numbered> {
     let reached = bucket.reach(path, false).await?;
     if bucket.versioned(&reached.directory).is_some() {
@@ -261,7 +262,7 @@ async fn files(bucket: &Bucket, path: &[Bytes], batch: &[Batched]) -> S3Result<N
     if reached.depth < path.len() {
         return Ok(batch.iter().map(|file| (file.number, Ok(DeletionOutcome::Plain))).collect());
     }
-    // If there is no second name, use the first name in its place.
+    // If the key is too long to have an alternative file name, use its plain name twice.
     let both = batch
         .iter()
         .flat_map(|Batched { name, .. }| [key::beside(name).unwrap_or_else(|| name.clone()), name.clone()]);

@@ -29,8 +29,8 @@ pub async fn get(call: &mut OperationContext, input: GetObjectInput) -> S3Result
     Ok(GetObjectOutput { body, metadata, ..Default::default() })
 }
 
-/// Finds an object. If the request identifies it only by a date that other contents have also had, the whole
-/// object is returned.
+/// Finds an object. Ignores `If-Modified-Since`, or a range with a date in `If-Range`, if other contents of
+/// the key have had the same date.
 async fn find(
     call: &mut OperationContext,
     bucket: &str,
@@ -44,7 +44,7 @@ async fn find(
         lock::describe(call, version.state());
     }
     lifecycle::describe(call, &bucket, key, &found).await;
-    // Only the id `null` can later refer to other contents.
+    // Only the version id `null` can later refer to different contents. Other version ids never do.
     let may_have_changed = id.is_none_or(|id| id == "null");
     let conditions = call.conditions("");
     let cached = conditions.if_modified_since.filter(|_| conditions.if_none_match.is_none());
@@ -67,7 +67,7 @@ async fn contents(call: &OperationContext, reader: FileReader, range: Range<u64>
     let checked = chunks.enumerate().then(move |(index, chunk)| {
         let key = key.clone();
         async move {
-            // The first chunk is covered by the check at the start of the request.
+            // The access key was checked at the start of the request, which covers the first chunk.
             if index > 0 {
                 key.check().await?;
             }
@@ -161,7 +161,8 @@ fn stored_headers(call: &mut OperationContext, key: &str, object: &Object) -> S3
     call.set_header("content-type", media_type::of(key.as_bytes(), &object.record));
     for name in HEADERS {
         let asked = query.iter().find(|(parameter, _)| parameter.strip_prefix("response-") == Some(name));
-        // Otherwise a link could make any public object a web page.
+        // Header overrides need a signature. Otherwise a link could have any public object served as a web
+        // page.
         if asked.is_some() && call.caller.key.secret.is_empty() {
             return Err(s3_error!(InvalidRequest, "response-{name} needs a signed request"));
         }

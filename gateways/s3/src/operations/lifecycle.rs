@@ -71,8 +71,8 @@ async fn replace(call: &mut OperationContext, bucket: &str, rules: &Configuratio
     let bucket = call.bucket_of_admin(bucket).await?;
     let _turn = call.turn_to_list().await?;
     let top = bucket.reach(&[], false).await?.inode;
-    // This changes nothing. The shard refuses it if the caller may not set the policies, before a directory
-    // is made or the note is written.
+    // This empty change is a permission check. The shard refuses it if the caller may not set the policies,
+    // before a directory is created or the lifecycle rules are stored.
     as_admin(&bucket, bucket.caller.client.set_lifetimes_inode(top, &LifetimeChange::new()).await)?;
     Box::pin(bucket.set_lifecycle(rules)).await
 }
@@ -91,7 +91,7 @@ fn is_midnight(date: &Timestamp) -> bool {
     date.format(TimestampFormat::HttpDate, &mut text).is_ok() && text.ends_with(b"00:00:00 GMT")
 }
 
-/// Rejects what S3 also rejects. The core checks the rest.
+/// Rejects the malformed lifecycle rules that S3 also rejects. The core crate does the remaining checks.
 fn check_form(rule: &LifecycleRule) -> S3Result<()> {
     if ![ExpirationStatus::ENABLED, ExpirationStatus::DISABLED].contains(&rule.status.as_str()) {
         return Err(s3_error!(MalformedXML, "the Status of a rule must be Enabled or Disabled"));

@@ -48,7 +48,7 @@ pub(super) fn delimiter(query: &Query) -> Option<String> {
 struct ObjectListPage {
     objects: Vec<dto::Object>,
     prefixes: Vec<CommonPrefix>,
-    /// The last item, if there are more.
+    /// The last item of this page, if more items follow.
     next: Option<String>,
 }
 
@@ -58,8 +58,8 @@ async fn page(
     query: &Query,
     owner: Option<Owner>,
 ) -> S3Result<ObjectListPage> {
-    // This parameter and this restriction come from Ceph. The parameter allows any order, so sorted output is
-    // fine.
+    // The `allow-unordered` parameter and its restriction come from Ceph. The parameter allows any order, so
+    // sorted output is fine.
     if !query.delimiter.is_empty() && call.query.iter().any(|(name, _)| name == "allow-unordered") {
         return Err(s3_error!(InvalidArgument, "allow-unordered cannot be used with a delimiter"));
     }

@@ -65,7 +65,7 @@ pub(super) fn asked(call: &OperationContext, directory: &Directory) -> S3Result<
     asked_under(call, policy_of(directory))
 }
 
-/// Works like [`asked`], for the start of a multipart upload.
+/// Returns the object lock that the headers request at the start of a multipart upload, like [`asked`].
 pub(super) async fn asked_for(
     call: &OperationContext,
     bucket: &Bucket,
@@ -160,8 +160,8 @@ pub(super) fn check_may_suspend(bucket: &Directory) -> S3Result<()> {
     }
 }
 
-/// Sets the policy on a newly created bucket, which also enables versioning. On failure, the bucket is
-/// removed again.
+/// Sets the object lock policy on a newly created bucket, which also enables versioning. On failure, the
+/// bucket is removed again.
 pub(super) async fn enable_in_new(call: &mut OperationContext, name: &str, made: InodeId) -> S3Result<()> {
     let enabled = async { set_policy(&call.bucket_of_admin(name).await?, made, Duration::ZERO).await }.await;
     if enabled.is_err() {
@@ -228,8 +228,8 @@ pub async fn get_configuration(
 }
 
 impl LockableVersion {
-    /// Finds a lockable version. A lock outlasts the policy, so a locked version is found even if the policy
-    /// is gone.
+    /// Finds a version that can have an object lock. A lock outlasts the `object-lock` policy, so a locked
+    /// version is found even if the policy was removed.
     async fn find(
         call: &mut OperationContext,
         bucket: &str,

@@ -1,6 +1,6 @@
-//! rclone and s3cmd look for an MD5 in the metadata if the ETag is not one, and compare only sizes if they
-//! find none. They would miss changes that did not come through S3, so `HeadObject` computes it for them.
-//! Other clients do not pay for that read.
+//! Adds an object's MD5 to its metadata for rclone and s3cmd. They look there if the ETag is not an MD5, and
+//! compare only sizes if they find none. They would miss changes that were not made through S3, so
+//! `HeadObject` computes the MD5 for them. Other clients do not pay for that read.
 
 use data_encoding::BASE64;
 use s3s::S3Result;
@@ -10,12 +10,14 @@ use super::{OperationContext, copy};
 use crate::bucket::Object;
 use crate::error::InS3 as _;
 
-/// These clients ask for every object in every run, so the read must not cost much more than the request.
+/// The largest object whose MD5 is computed on demand. rclone and s3cmd query every object in every run, so
+/// reading it must not cost much more than the request.
 const SIZE_MAX: u64 = 1 << 20;
 const RCLONE_MD5_NAME: &str = "md5chksum";
 const S3CMD_MD5_NAME: &str = "s3cmd-attrs";
 
-/// Adds the MD5 where the client would have noted it, if that is missing.
+/// Adds the object's MD5 to the metadata field in which rclone or s3cmd would have stored it, if the MD5 is
+/// missing.
 pub(super) async fn add(call: &OperationContext, object: &Object, metadata: &mut Metadata) -> S3Result<()> {
     let name = match call.header("user-agent") {
         Some(agent) if agent.starts_with("rclone/") => RCLONE_MD5_NAME,

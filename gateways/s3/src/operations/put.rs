@@ -22,7 +22,7 @@ pub const BODY_BYTES_MAX: u64 = 5 << 30;
 /// The size of a batch that is hashed on another thread while the next bytes arrive. MD5 is the slowest step
 /// of an upload.
 const BATCH_BYTES: usize = 1 << 20;
-/// A batch also ends at this many pieces, because each may keep a connection buffer alive.
+/// Maximum number of body chunks in a hashing batch, because each chunk may keep a connection buffer alive.
 const BATCH_PIECES_MAX: usize = 32;
 
 /// Returns the metadata and tags that a request gives to a new object.
@@ -61,8 +61,8 @@ pub async fn object(call: &mut OperationContext, input: PutObjectInput) -> S3Res
         let mut place = bucket.place(&key, &conditions, false).await?;
         let asked = lock::asked(call, &place.directory)?;
         let (_reserved, span_limit) = reserve(call, &place.directory, size).await?;
-        // A larger file starts on the shard of its directory, so create that directory now. For other files,
-        // the directories are created once the body is verified.
+        // A file larger than one span starts on the shard of its directory, so create that directory now. For
+        // smaller files, the directories are created once the body is verified.
         if !place.is_complete && size > span_limit {
             place = bucket.place(&key, &conditions, true).await?;
         }
@@ -150,7 +150,7 @@ async fn reserve(call: &OperationContext, directory: &Directory, size: u64) -> S
     call.budget.for_writer(directory, size, size.min(2 * BATCH_BYTES as u64) + chunk).await.s3()
 }
 
-/// Passes the body to the writer, and checks all that the request has claimed about it.
+/// Passes the body to the writer, and verifies the size and checksums that the request has declared for it.
 async fn receive(
     call: &OperationContext,
     body: Option<StreamingBlob>,

@@ -19,7 +19,7 @@ use crate::error::InS3 as _;
 const UPLOADS_MAX: u32 = 256;
 const LOOKUPS_IN_FLIGHT: usize = 16;
 
-/// Returns the `.eggs-uploads` that contains this upload.
+/// Returns the `.eggs-uploads` directory that contains this upload.
 fn home(upload: &OpenMultipartUpload) -> S3Result<InodeId> {
     upload.object.metadata.parent.ok_or_else(no_upload)
 }

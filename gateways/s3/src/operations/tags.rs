@@ -1,4 +1,4 @@
-//! The tags of objects and buckets, which are one extended attribute.
+//! The tags of objects and buckets. All tags of an object or bucket are stored in one extended attribute.
 
 use bytes::Bytes;
 use eggs_client::{AttributeChanges, InodeId};
@@ -13,7 +13,7 @@ use crate::error::{InS3 as _, if_found};
 const OBJECT_TAGS_MAX: usize = 10;
 const BUCKET_TAGS_MAX: usize = 50;
 
-/// Returns the attribute for the `x-amz-tagging` header.
+/// Returns the extended attribute that stores the tags from the `x-amz-tagging` header.
 pub(super) fn in_header(call: &OperationContext) -> S3Result<Option<(Bytes, Bytes)>> {
     let tags = call
         .header("x-amz-tagging")

@@ -1,10 +1,10 @@
 //! A multipart upload is a directory in `.eggs-uploads`. Its attributes are the future object's attributes,
 //! and its files are the parts.
 //!
-//! Files can share bytes only within an area, and a limited user can write only there. `.eggs-uploads` is
-//! therefore in the bucket's directory, or at the top of the key's area if that is further down. A gateway
-//! has no rights of its own, so expired uploads are removed when a caller starts or lists other uploads in
-//! the same directory.
+//! Files can share data only within an access area (a tree with grants), and a user with limited rights can
+//! write only there. `.eggs-uploads` is therefore in the bucket's directory, or at the top of the key's
+//! access area if that is further down. A gateway has no rights of its own, so expired uploads are removed
+//! when a caller starts or lists other uploads in the same directory.
 
 use std::collections::BTreeMap;
 
@@ -83,7 +83,8 @@ impl OpenMultipartUpload {
     }
 }
 
-/// Removes the parts and then the directory. Parts whose bytes an object shares remain, without names.
+/// Removes an upload's parts and then its directory. Parts whose data an object shares remain stored, without
+/// names.
 async fn end(uploads: &Directory, upload: &Directory, name: &[u8]) -> S3Result<()> {
     for _ in 0..TRIES_MAX {
         let mut listing = upload.list(ListOptions::default());
@@ -99,7 +100,7 @@ async fn end(uploads: &Directory, upload: &Directory, name: &[u8]) -> S3Result<(
     Err(s3_error!(SlowDown, "the upload cannot be removed while parts are still being uploaded"))
 }
 
-/// Removes uploads, oldest first, until it reaches one that should stay.
+/// Removes multipart uploads, oldest first, until `should_end` returns false for one.
 pub(super) async fn end_while(
     uploads: &Directory,
     mut should_end: impl FnMut(&[u8]) -> bool + Send,
@@ -125,7 +126,8 @@ async fn end_old(call: &OperationContext, uploads: &Directory) {
     }
 }
 
-/// Returns the checksum that an upload requests, with its type in place of a value.
+/// Returns the checksum algorithm that a multipart upload requests. The value field contains the checksum
+/// type (`FULL_OBJECT` or `COMPOSITE`).
 fn wanted_sum(call: &OperationContext) -> S3Result<Option<Sum>> {
     let Some(algorithm) = Claims::of(&call.headers)?.algorithm else { return Ok(None) };
     let kind = match (call.header("x-amz-checksum-type"), algorithm) {
@@ -147,7 +149,8 @@ fn described(sum: Option<&Sum>) -> (Option<ChecksumAlgorithm>, Option<ChecksumTy
     sum.map(|Sum(algorithm, kind)| (algorithm.name().into(), kind.clone().into())).unzip()
 }
 
-/// Returns the first directory on the path to a key that is in all the same areas as the last directory.
+/// Returns the topmost directory on the path to a key that is in the same access areas as the last directory
+/// on that path.
 async fn home(bucket: &Bucket, key: &Key) -> S3Result<Reached> {
     let mut last = bucket.reach(&key.directories, false).await?;
     if !last.inode.is_directory() {
@@ -258,7 +261,7 @@ pub async fn list_parts(call: &mut OperationContext, input: ListPartsInput) -> S
     })
 }
 
-/// Returns the upload directories along and below a prefix that the caller may read.
+/// Returns the readable `.eggs-uploads` directories on the path to a prefix and below it.
 async fn homes(bucket: &Bucket, prefix: &str) -> S3Result<Vec<Directory>> {
     let (directories, begin) = key::split(prefix).unwrap_or_default();
     let mut found = Vec::new();
@@ -298,7 +301,7 @@ pub async fn list(
         key > query.after.as_str()
             || (key == query.after && after_id.as_deref().is_some_and(|after| id > after))
     };
-    // The results, by key and id. A common prefix has no id.
+    // The uploads found, by object key and upload id. A common prefix has no id.
     let mut found = BTreeMap::new();
     let now = call.caller.client.now().0;
     for uploads in homes(&call.bucket(&input.bucket).await?, &query.prefix).await? {

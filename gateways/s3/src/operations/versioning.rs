@@ -1,5 +1,5 @@
-//! The versioning of a bucket, which is the policy `versioning` of its directory, and what other operations
-//! need of it.
+//! Bucket versioning, which is the `versioning` policy of the bucket's directory, and the version handling
+//! that other operations share.
 
 use eggs_client::key_versions::VersionId;
 use eggs_client::{ClientError, LifetimeChange, Refusal, UserRole, VersioningChange};
@@ -73,7 +73,8 @@ pub(super) fn admin_command(user: &str, path: &str) -> String {
     format!("eggsctl grant {user} {path} admin")
 }
 
-/// Converts the result of a change of the bucket's policies.
+/// Converts the result of changing a bucket's policies to an S3 result. A permission error then says that
+/// admin rights are needed.
 pub(super) fn as_admin<T>(bucket: &Bucket, result: eggs_client::Result<T>) -> S3Result<T> {
     match result {
         Err(error) if error.refusal() == Some(Refusal::PermissionDenied) && !error.is_object_locked() => {
@@ -91,9 +92,9 @@ pub(super) fn id_of_upload(id: VersionId) -> Option<String> {
 }
 
 impl OperationContext {
-    /// Returns a bucket whose policies are about to change. A new grant takes effect immediately, because the
-    /// error message tells the user to add one. An open cluster ignores passes, so the gateway itself rejects
-    /// a key that is not an admin anywhere.
+    /// Returns a bucket whose policies are about to change. Reloads the caller's grants, because the error
+    /// message tells the user to add one. An open cluster ignores access tokens (passes), so the gateway
+    /// itself rejects an access key that is not an admin anywhere.
     pub(super) async fn bucket_of_admin(&mut self, name: &str) -> S3Result<Bucket> {
         self.caller = self.key.callers.caller(&self.key.id, VERY_FRESH).await?;
         let bucket = self.bucket(name).await?;

@@ -1,8 +1,8 @@
-//! Spaces out the visits to a large directory with versions (GC-18).
+//! Spaces out the collector's visits to a large directory that contains object versions (GC-18).
 //!
-//! A version can be dropped, and its legal hold lifted, long after its death. No time window finds such an
-//! entry, so every visit reads all entries. The directory then gets a cooldown that grows with their number.
-//! This can only delay a removal, and never causes one.
+//! A version can be dropped, and its legal hold lifted, long after it was replaced or deleted. A search by
+//! deletion time cannot find such an entry, so every visit reads all entries. The directory then gets a
+//! cooldown that grows with the number of entries. This can only delay a removal, and never causes one.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,8 @@ use eggs_proto::{InodeId, Time};
 
 use super::{Sum, VISIT_MAX, Visit};
 
-/// The cooldown per entry that a visit has left. A million versions are read at most once in 28 hours.
+/// The cooldown for each entry that remains after a collector visit. A million versions are read at most once
+/// in 28 hours.
 const ENTRY_NS: u64 = 100_000_000;
 /// Maximum number of remembered directories (JA-5). Others are read at every visit.
 const DIRECTORIES_MAX: usize = 4096;

@@ -1,11 +1,11 @@
-//! Lets a visit to a large directory resume from the previous one, and read only the names whose verdict may
-//! have changed (GC-16).
+//! Lets a collector visit to a large directory resume from the previous one, and read only the names whose
+//! verdict may have changed (GC-16).
 //!
-//! After a complete visit, every entry that policies had released is gone, postponed, or kept by a snapshot.
-//! Under the same policies, a verdict changes only if the entry's time ends, its name gets a newer version,
-//! or that snapshot is removed. Each case corresponds to a window of death times. A name is still judged with
-//! all its dead entries, by the current policies and snapshots, so a mistake here could only delay a removal.
-//! A visit that has left versions is never resumed from: see `rest`.
+//! After a complete visit, every entry that policies no longer retained is removed, postponed, or retained by
+//! a snapshot. Under the same policies, a verdict changes only if the entry's retention period ends, its name
+//! gets a newer version, or that snapshot is removed. Each case corresponds to a window of deletion times. A
+//! name is still judged with all its deleted entries, by the current policies and snapshots, so a mistake
+//! here could only delay a removal. No visit resumes from one that has retained object versions: see `rest`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +18,7 @@ use super::{HOLDERS_MAX, Sum, VISIT_MAX, Visit};
 /// Maximum number of remembered directories (JA-5). Others are read in full at every visit.
 const DIRECTORIES_MAX: usize = 1024;
 
-/// The state left by a complete visit.
+/// The state that a complete collector visit to a directory saves for the next visit.
 #[derive(Debug, Clone)]
 pub struct PreviousVisit {
     /// The retention rule, without its snapshots.
@@ -34,17 +34,17 @@ pub struct PreviousVisit {
     ends_at: Time,
 }
 
-/// The deaths after `since`, up to and including `until`.
+/// A range of deletion times: after `since`, up to and including `until`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Window {
     pub since: Time,
     pub until: Time,
-    /// Entries after the window may be due this long after their death.
+    /// Entries deleted after this window may become due for removal this long after their deletion.
     kept_ns: Option<u64>,
 }
 
 impl PreviousVisit {
-    /// Returns the windows of death times whose names must be read, or `None` if all names must be read.
+    /// Returns the windows of deletion times whose names must be read, or `None` if all names must be read.
     /// `pins` are all snapshots.
     pub fn windows(&self, visit: &Visit, pins: &[Pin]) -> Option<Vec<Window>> {
         let rule = &self.rule;
@@ -78,8 +78,8 @@ impl PreviousVisit {
 }
 
 impl Visit {
-    /// Prepares a visit to only the names in [`PreviousVisit::windows`]. Each window comes with the first death
-    /// time after it.
+    /// Prepares this visit to read only the names in [`PreviousVisit::windows`]. `next_deaths` has the first
+    /// deletion time after each window.
     pub fn go_on(
         &mut self,
         last: &PreviousVisit,
@@ -103,8 +103,9 @@ impl Visit {
         self.follows.is_some()
     }
 
-    /// Returns whether the sum that this visit started with includes an entry. That is the case if policies
-    /// had released the entry and it was not postponed. The newer dead entries of its name are in `waiting`.
+    /// Returns whether an entry is already included in the total of snapshot-retained data that this visit
+    /// inherited. That is the case if policies no longer retained the entry at the previous visit, and it was
+    /// not postponed. The newer deleted entries of its name are in `waiting`.
     pub(super) fn was_pinned(&self, entry: &Entry) -> bool {
         let Some(last) = &self.follows else { return false };
         // A snapshot never contains a delete marker.
@@ -122,8 +123,9 @@ impl Visit {
 pub struct PreviousVisits(BTreeMap<InodeId, PreviousVisit>);
 
 impl PreviousVisits {
-    /// Returns the previous visit for a visit that is starting. If a snapshot is gone, the new visit removes
-    /// entries that are in the previous sum, so no later visit may resume from that state.
+    /// Returns the previous visit to a directory, for a visit that is starting. If a snapshot was deleted,
+    /// the new visit removes entries that the previous one counted as retained by snapshots, so no later
+    /// visit may resume from that state.
     pub fn begin(&mut self, directory: InodeId, pins: &[Pin]) -> Option<PreviousVisit> {
         let last = self.0.get(&directory)?;
         if last.holders.iter().all(|holder| pins.contains(holder)) {

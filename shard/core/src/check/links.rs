@@ -1,4 +1,4 @@
-//! Checks LN-4 for the rows of anchors, links and versions.
+//! Checks the rows of hard-linked files: their hidden directories (anchors), links and versions (LN-4).
 
 use eggs_machine::TableError;
 use eggs_proto::names::ANCHORED;

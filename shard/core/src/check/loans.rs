@@ -1,5 +1,5 @@
-//! Checks pieces and loans (LN-1 to LN-3). A loan is a shared reference to another file's bytes. For a
-//! cross-shard loan, each shard reports its own side and the caller compares the two.
+//! Checks shared ranges (pieces) and loans (LN-1 to LN-3). A loan is a shared reference to another file's
+//! bytes. For a cross-shard loan, each shard reports its own side and the caller compares the two.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,8 @@ use super::Checker;
 use crate::schema::{self, ShardTable};
 use crate::{loans, pieces};
 
-/// Maximum number of pieces and loans to examine in one page, because the shard is blocked while a page runs.
+/// Maximum number of shared ranges (pieces) and shared references (loans) to examine in one page, because the
+/// shard is blocked while a page runs.
 pub(super) const PAGE_MAX: usize = 1 << 15;
 
 impl Checker<'_> {
@@ -22,7 +23,7 @@ impl Checker<'_> {
             .push(pb::Finding { invariant: format!("LN-{number}"), message: message.to_string() });
     }
 
-    /// Checks the loans of a published file.
+    /// Checks a published file's references to shared data (loans).
     pub(super) fn file_loans(&mut self, file: InodeId, row: &pb::FileRow) -> Result<(), TableError> {
         if row.nameless {
             self.reply.files -= 1;
@@ -38,7 +39,7 @@ impl Checker<'_> {
         self.borrower(file, &row.composition.unwrap_or_default(), &row.lenders)
     }
 
-    /// Checks the loans of a pending file or a garbage row.
+    /// Checks the references to shared data (loans) of an unfinished file or a garbage row.
     pub(super) fn eden_loans(&mut self, file: InodeId, row: &pb::EdenRow) -> Result<(), TableError> {
         if row.expired {
             let borrower = InodeId(loans::borrower(file, row));
@@ -75,7 +76,8 @@ impl Checker<'_> {
         }));
     }
 
-    /// Compares the pieces of a file with its sums and its lenders.
+    /// Compares a file's shared ranges (pieces) with the totals and the source files (lenders) that its row
+    /// lists.
     fn borrower(&mut self, file: InodeId, sums: &pb::Composition, lenders: &[u64]) -> Result<(), TableError> {
         if sums.pieces == 0 && lenders.is_empty() {
             return Ok(());
@@ -121,7 +123,7 @@ impl Checker<'_> {
         Ok(())
     }
 
-    /// Checks a lender of this shard, and returns its size.
+    /// Checks a source file of shared data (lender) if it is on this shard, and returns its size.
     fn lender(
         &mut self,
         lender: InodeId,
@@ -152,7 +154,7 @@ impl Checker<'_> {
         Ok(Some(row.size))
     }
 
-    /// Checks a Q row.
+    /// Checks a Q row, which contains some of a file's shared ranges (pieces).
     pub(super) fn pieces_row(&mut self, file: InodeId, last: u64, value: Bytes) -> Result<(), TableError> {
         let what = format!("pieces of {file} up to {last}");
         let Some(row) = self.decode::<pb::PiecesRow>(&what, value) else { return Ok(()) };
@@ -167,7 +169,7 @@ impl Checker<'_> {
         Ok(())
     }
 
-    /// Checks an R row.
+    /// Checks an R row, which records that `borrower` shares data from `lender`.
     pub(super) fn loan(&mut self, lender: InodeId, borrower: InodeId) -> Result<(), TableError> {
         if !self.exists(&schema::file_key(lender))? {
             self.find_ln(1, format_args!("file {lender} is shared with {borrower}, but does not exist"));
@@ -183,7 +185,7 @@ impl Checker<'_> {
         Ok(())
     }
 
-    /// Checks a V row.
+    /// Checks a V row, which marks a file that shares data for the janitor's attention.
     pub(super) fn mark(&mut self, file: InodeId, value: Bytes) -> Result<(), TableError> {
         self.decode::<pb::MarkRow>(format_args!("mark of {file}"), value);
         if self
@@ -195,7 +197,8 @@ impl Checker<'_> {
         Ok(())
     }
 
-    /// Returns the sums and lenders from a file's F or E row.
+    /// Returns the totals of a file's shared ranges and its source files (lenders), from its published (F) or
+    /// unfinished (E) row.
     fn borrowing(&self, file: InodeId) -> Result<(Option<pb::Composition>, Vec<u64>), TableError> {
         if let Some(row) = self.try_get_row::<pb::FileRow>(&schema::file_key(file))? {
             return Ok((row.composition, row.lenders));

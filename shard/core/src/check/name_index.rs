@@ -12,7 +12,7 @@ impl Checker<'_> {
         Ok(row.as_ref().and_then(name_index::of))
     }
 
-    /// Checks that a living entry is in the index.
+    /// Checks that a current entry is in the directory's index.
     pub(super) fn has_birth(&mut self, directory: InodeId, at: Time, name: &[u8]) -> Result<(), TableError> {
         let is_covered = self.index(directory)?.is_some_and(|index| at.0 > index.since);
         if is_covered && !self.exists(&schema::birth_key(directory, at, name))? {
@@ -21,7 +21,7 @@ impl Checker<'_> {
         Ok(())
     }
 
-    /// Checks that a dead entry is in the index.
+    /// Checks that a deleted entry is in the directory's index.
     pub(super) fn has_death(&mut self, directory: InodeId, at: Time, name: &[u8]) -> Result<(), TableError> {
         let is_covered =
             self.index(directory)?.is_some_and(|index| index.has_all_deaths || at.0 > index.since);

@@ -9,11 +9,12 @@ use super::Checker;
 use crate::schema::{self, ShardTable, Subject};
 use crate::shapes::{SpanCountDeltas, is_counted, is_published_or_writing};
 
-/// Maximum number of U rows to sum for one N row, because the shard is blocked in the meantime.
+/// Maximum number of per-file span counts (U rows) to sum for one shard-wide count (N row), because the shard
+/// is blocked in the meantime.
 const SUMMED_MAX: u64 = 1 << 16;
 
 impl Checker<'_> {
-    /// Returns a file's contribution to the counts.
+    /// Returns a file's contribution to the shard's span counts.
     fn tally(&self, file: InodeId) -> Result<SpanCountDeltas, TableError> {
         let mut tally = SpanCountDeltas::default();
         if is_counted(&self.meta, file) {
@@ -25,7 +26,7 @@ impl Checker<'_> {
         Ok(tally)
     }
 
-    /// Checks the counts of a published or pending file.
+    /// Checks the span counts of a published or unfinished file.
     pub(super) fn shapes(&mut self, file: InodeId) -> Result<(), TableError> {
         for (subject, spans) in self.tally(file)?.into_changes() {
             let counted = |key: Vec<u8>| -> Result<u64, TableError> {
@@ -44,7 +45,7 @@ impl Checker<'_> {
         Ok(())
     }
 
-    /// Checks a U row. The number of spans is compared when the file is checked.
+    /// Checks a per-file span count (U row). The number of spans is compared when the file is checked.
     pub(super) fn listed(
         &mut self,
         subject: &Subject,
@@ -62,7 +63,7 @@ impl Checker<'_> {
         Ok(())
     }
 
-    /// Checks that an N row equals the sum of its U rows.
+    /// Checks that a shard-wide span count (N row) equals the sum of its per-file counts (U rows).
     pub(super) fn count(&mut self, subject: &Subject, value: Bytes) -> Result<(), TableError> {
         let what = format!("count of the spans of {subject:?}");
         let Some(row) = self.decode::<pb::SpanCountRow>(&what, value) else { return Ok(()) };

@@ -1,4 +1,4 @@
-//! Recounts directories, and compares with their tallies (TO-1).
+//! Recounts the entries of directories, and compares the results with their stored totals (tallies) (TO-1).
 
 use bytes::Bytes;
 use eggs_machine::TableError;
@@ -103,7 +103,8 @@ impl Checker<'_> {
     }
 }
 
-/// Decodes an entry of the living or dead map. Also returns whether the entry should be counted.
+/// Decodes a current or deleted directory entry. Also returns whether the entry should be counted in the
+/// directory's totals.
 fn owner(directory: InodeId, tag: u8, value: Bytes) -> Option<(OwningEntry<'static>, bool)> {
     if tag == schema::LIVING {
         let row = pb::EdgeRow::decode(value).ok()?;

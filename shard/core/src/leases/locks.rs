@@ -1,7 +1,8 @@
 //! SetLock and TestLock, and the notifications that a lease gets about its files. [`super::queue`] makes the
 //! decisions, and this module keeps the rows consistent.
 //!
-//! A lock refers to an identity, not an inode, so the shard does not check that the file exists.
+//! A lock refers to a file's identity, which all its versions share, and not to an inode, so the shard does
+//! not check that the file exists.
 
 use std::collections::BTreeSet;
 
@@ -83,7 +84,8 @@ pub(crate) fn test(
     let (file, range) = checked(shard, op.lock)?;
     let row: LocksRow = schema::get(view, &schema::locks_key(file))?.unwrap_or_default();
     let asked = LockClaim { lease: op.lease, range: Some(range), ..Default::default() };
-    // Prefer to report a holder that is certainly using the range over one that only lingers.
+    // Prefer to report a holder that is certainly using the range over one that may only be keeping the lock
+    // after use (lingering).
     let found =
         queue::fit(&asked, row.held.iter().filter(|held| !held.lingers)).and(queue::fit(&asked, &row.held));
     Ok(pb::TestLockReply { blocker: found.err().map(|blocker| holder(view, blocker)).transpose()? })
@@ -142,7 +144,7 @@ pub(crate) fn leases(row: &LocksRow) -> BTreeSet<u64> {
     row.held.iter().chain(&row.queue).map(|claim| claim.lease).collect()
 }
 
-/// Returns the files on which a lease has claims, and when it was last notified about each.
+/// Returns the files on which a lease holds or awaits locks, and when it was last notified about each.
 fn files(view: &dyn Table, lease: u64) -> Result<Vec<(LockedFile, u64)>, TableError> {
     let mut files = Vec::new();
     for (key, value) in view.first_rows(schema::CLAIMED, lease, LEASE_FILES_MAX as usize)? {

@@ -21,7 +21,7 @@ const YIELD_MAX: Duration = Duration::from_secs(60);
 #[derive(Debug, Clone, Copy)]
 pub(super) enum LockDecision {
     Granted(LockRange),
-    /// `Waits` and `Refused` both carry the blocking claim.
+    /// `Waits` and `Refused` both carry the held or requested lock that blocks the request.
     Waits(LockClaim),
     Refused(LockClaim),
 }
@@ -34,8 +34,8 @@ pub(super) fn conflict(one: &LockClaim, other: &LockClaim) -> bool {
     one.lease != other.lease && range(one).conflicts(range(other))
 }
 
-/// Returns the range that `asked` can be granted alongside `taken`, or a claim that blocks it. `taken` must
-/// be sorted by first byte.
+/// Returns the range that `asked` can be granted alongside the locks in `taken`, or a lock that blocks it.
+/// `taken` must be sorted by first byte.
 pub(super) fn fit<'a>(
     asked: &LockClaim,
     taken: impl IntoIterator<Item = &'a LockClaim>,
@@ -59,7 +59,8 @@ pub(super) fn turns(row: &LocksRow, now: Time) -> Vec<LockDecision> {
     let mut taken = row.held.clone();
     let mut waiting = Vec::new();
     let turn = |asked: &LockClaim| {
-        // A holder never yields, since the earlier request may be waiting for it.
+        // A lease that already holds a lock on the file never yields to an earlier request, since that
+        // request may be waiting for it.
         let yields =
             !asked.tries && !holders.contains(&asked.lease) && now.since(Time(asked.since)) < YIELD_MAX;
         let found = fit(asked, &taken).and_then(|free| {

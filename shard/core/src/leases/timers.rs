@@ -21,7 +21,7 @@ const RETRY: Duration = Duration::from_millis(500);
 /// timer is then restarted, but only once.
 const STALL: Duration = Duration::from_secs(2);
 
-/// The timers of all shards that a store leads.
+/// The lease timers of all shards that this metadata daemon leads.
 #[derive(Debug, Default)]
 pub struct Timers {
     running: BTreeMap<(ShardId, u64), LeaseTimer>,
@@ -37,7 +37,7 @@ struct LeaseTimer {
 }
 
 impl Timers {
-    /// Starts the timers of a shard that this store has begun to lead.
+    /// Starts the lease timers of a shard that this metadata daemon has begun to lead.
     ///
     /// # Errors
     /// Fails if the state cannot be read.
@@ -65,14 +65,14 @@ impl Timers {
         })
     }
 
-    /// Stops the timers of a shard that this store no longer leads.
+    /// Stops the lease timers of a shard that this metadata daemon no longer leads.
     pub fn forget(&mut self, shard: ShardId) {
         while let Some((&(_, lease), _)) = self.running.range((shard, 0)..=(shard, u64::MAX)).next() {
             self.stop(shard, lease);
         }
     }
 
-    /// Applies an effect from a shard that this store leads.
+    /// Starts or stops a lease timer according to an effect from a shard that this metadata daemon leads.
     pub fn apply(&mut self, shard: ShardId, effect: &Effect, now: Duration) {
         match *effect {
             Effect::Renewed { lease, renewals, lifetime } => {
@@ -92,7 +92,7 @@ impl Timers {
         self.order.first().map(|&(at, ..)| at)
     }
 
-    /// Returns the commands to propose now.
+    /// Returns the commands to propose now, which end the leases whose timers have run out.
     pub fn due(&mut self, now: Duration) -> Vec<(ShardId, pb::ShardCommand)> {
         let mut ends = BTreeMap::<ShardId, Vec<pb::ChosenOp>>::new();
         while let Some(&(at, shard, lease)) = self.order.first().filter(|(at, ..)| *at <= now) {

@@ -1,8 +1,8 @@
-//! Lists the dead map with the deaths of each name ordered newest first.
+//! Lists deleted entries, with the entries of each name ordered newest first.
 //!
-//! Tables can only be scanned forwards. For most names, the deaths are read in order and reversed. For a name
-//! with very many deaths, the time range is bisected, so a page costs about the same with a thousand versions
-//! as with a million.
+//! Tables can only be scanned forwards. For most names, the entries are read in order and reversed. For a
+//! name with very many deleted entries, the time range is bisected, so a page costs about the same with a
+//! thousand versions as with a million.
 
 use std::ops::Range;
 
@@ -13,7 +13,7 @@ use eggs_proto::{InodeId, Time};
 use super::{BATCH_ROWS_MAX, ListPageBuilder, RowCursor, SEEK_ROWS, dead_parts};
 use crate::schema;
 
-/// A time range with more deaths than this is split in half.
+/// A time range in which a name has more deleted entries than this is split in half.
 const STRETCH_ROWS_MAX: usize = 32;
 
 impl ListPageBuilder<'_> {
@@ -41,7 +41,7 @@ impl ListPageBuilder<'_> {
         Ok(())
     }
 
-    /// Returns the range of death times of a name's entries that belong to this page or later ones.
+    /// Returns the range of deletion times in which the entries of `name` belong to this page or a later one.
     fn wanted_times(&self, name: &Bytes) -> Range<u64> {
         let until = if self.op.until == 0 { u64::MAX } else { self.op.until };
         let cursor = if *name == self.op.after_name { self.op.after_died_at } else { u64::MAX };
@@ -49,12 +49,13 @@ impl ListPageBuilder<'_> {
     }
 }
 
-/// The rows of one name, newest first.
+/// Reads the deleted entries of one name, newest first.
 struct NewestFirstDeaths<'a> {
     view: &'a dyn Table,
     directory: InodeId,
     name: Bytes,
-    /// The newest rows not yet returned, oldest first.
+    /// Buffered rows that have not been returned yet, sorted oldest first. They are newer than all unread
+    /// rows.
     read: Vec<Row>,
     /// The time ranges before the rows in `read`, oldest first. Each is about half as long as the previous
     /// one, so there are at most 64.
@@ -64,7 +65,8 @@ struct NewestFirstDeaths<'a> {
 }
 
 impl<'a> NewestFirstDeaths<'a> {
-    /// Starts reading the deaths of a name. `rows` must be positioned at the name, and is advanced past it.
+    /// Starts reading the deleted entries of a name. `rows` must be positioned at the name, and is advanced
+    /// past it.
     fn new(
         rows: &mut RowCursor<'a>,
         directory: InodeId,
@@ -104,8 +106,8 @@ impl<'a> NewestFirstDeaths<'a> {
         Ok(self.read.pop())
     }
 
-    /// Keeps the rows of a time range that ends at `end`, or splits the range if it has more than `rows_max`
-    /// rows. `oldest` holds the range's oldest rows, which are all of them unless it is longer than
+    /// Buffers the rows of a time range that ends at `end`, or splits the range if it has more than
+    /// `rows_max` rows. `oldest` contains the range's oldest rows, and is complete unless it is longer than
     /// `rows_max`.
     fn keep_or_halve(&mut self, oldest: Vec<Row>, end: u64, rows_max: usize) -> Result<(), TableError> {
         if oldest.len() <= rows_max {

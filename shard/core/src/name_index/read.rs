@@ -1,7 +1,7 @@
 //! Reads which names in a large directory have changed.
 //!
-//! Pages go through the C rows, then the births, then the deaths. An entry that changes between two pages
-//! moves to a later table in this order, so it is not missed.
+//! Pages go through the child (C) rows, then the index of creations, then the index of deletions. An entry
+//! that changes between two pages moves to a later table in this order, so it is not missed.
 
 use bytes::Bytes;
 use eggs_machine::table::{after, prefix_end};
@@ -25,7 +25,8 @@ pub(crate) fn changed(
 ) -> Result<Option<pb::ChangedNames>, TableError> {
     let since = wanted.since;
     if wanted.died_until == 0 {
-        // A locked name may have been moved away already, and its death has no row yet.
+        // The index may be incomplete. A locked name, for example, may have been moved away before its
+        // deletion was indexed.
         if since < index.since || since < index.missed_at || may_have_locked_names(view)? {
             return Ok(None);
         }
@@ -90,8 +91,8 @@ fn page(
     Ok(changed)
 }
 
-/// Returns the name in an index row. Returns `None` for a dead child, because a relevant death has a row of
-/// its own.
+/// Returns the name in an index row. Returns `None` for the child row of a deleted entry, because a relevant
+/// deletion has an index row of its own.
 fn name((key, value): &Row) -> Result<Option<Bytes>, TableError> {
     match Key::parse(key) {
         Some(Key::Birth(_, _, name) | Key::Death(_, _, name)) => Ok(Some(key.slice_ref(name))),

@@ -1,8 +1,8 @@
-//! AddMarker: adds a delete marker to a key without an object. A delete marker is a dead entry that owns an
-//! empty file.
+//! AddMarker: adds a delete marker to an S3 key that has no object. A delete marker is a deleted entry that
+//! owns an empty file.
 //!
-//! The marker's interval is empty, so it is not visible at any instant (SH-29). Neither the living names nor
-//! the directory's times change.
+//! The marker's lifetime is an empty interval, so it is not visible at any instant (SH-29). Neither the
+//! living names nor the directory's times change.
 
 use eggs_proto::names::other_of_key;
 use eggs_proto::{InodeType, ServiceError, ShardError, TransactionId, pb};

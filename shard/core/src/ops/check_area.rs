@@ -1,4 +1,5 @@
-//! MarkArea with `checks`: finds references that reach outside a tree that is being marked (ADR 0077).
+//! MarkArea with `checks`: finds references that reach outside a tree that is being marked as an access area
+//! (ADR 0077).
 //!
 //! The shard decides what it can from its own rows, and reports the rest to the janitor.
 
@@ -11,8 +12,8 @@ use crate::context::ApplyContext;
 use crate::departed;
 use crate::schema::{self, Key};
 
-/// Makes a file accessible in the area if all its lenders are in the area, and reports the file otherwise.
-/// `place` is the file's directory and name, if known.
+/// Makes a file accessible in the access area if all the source files whose data it shares are in that area,
+/// and reports the file otherwise. `place` is the file's directory and name, if known.
 pub(super) fn file(
     context: &mut ApplyContext<'_, '_>,
     (file, row): (InodeId, &pb::FileRow),
@@ -35,7 +36,8 @@ pub(super) fn file(
     Ok(())
 }
 
-/// Records the areas of a target on another shard in its dead entry, or asks the janitor for them.
+/// For a deleted entry whose target is on another shard, records the target's access areas in the entry, or
+/// asks the janitor to look them up.
 pub(super) fn entry(
     context: &mut ApplyContext<'_, '_>,
     directory: &pb::DirectoryRow,

@@ -1,8 +1,9 @@
-//! Collect: removes the dead edges of one directory that are no longer retained, along with the files and
-//! empty directories on this shard that they own.
+//! Collect: removes the deleted entries of one directory that are no longer retained, along with the files
+//! and empty directories on this shard that they own.
 //!
-//! The collector decides what is due. This module independently skips anything that must not be removed
-//! (GC-2, GC-4, GC-5, GC-7). Inodes on other shards need a transaction, as do directories below level 3.
+//! The garbage collector decides which entries are due for removal. This module independently skips anything
+//! that must not be removed (GC-2, GC-4, GC-5, GC-7). Inodes on other shards need a transaction, as do
+//! directories below feature level 3.
 
 use eggs_machine::TableError;
 use eggs_proto::limits::{BATCH_OPS_MAX, LEVEL_0_4_0, LEVEL_0_5_0, LEVEL_PLACEHOLDERS};
@@ -30,7 +31,8 @@ pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::Collect) -> Ans
     for (index, death) in (0..).zip(&op.deaths) {
         match collect(context, directory, death, &order)? {
             CollectOutcome::Left => left.push(index),
-            // Sessions store the reply, so all replicas must produce the same one.
+            // Report absent entries only from this feature level on. Client sessions store the reply, so all
+            // replicas must produce the same one.
             CollectOutcome::Absent if context.meta().level >= LEVEL_0_4_0 => absent.push(index),
             CollectOutcome::Absent | CollectOutcome::Removed => {}
         }
@@ -76,9 +78,9 @@ fn collect(
     Ok(CollectOutcome::Removed)
 }
 
-/// Returns whether the shard may collect a directory by itself (SH-26). A transaction that removes, undeletes
-/// or purges the directory locks it in its first step, and fails there if the directory is gone. A removed
-/// directory has no living entries (SH-4).
+/// Returns whether the shard may garbage-collect a directory without a transaction (SH-26). A transaction
+/// that removes, undeletes or purges the directory locks it in its first step, and that step fails if the
+/// directory is gone. A removed directory has no living entries (SH-4).
 fn may_collect_directory(context: &ApplyContext<'_, '_>, directory: InodeId) -> Result<bool, TableError> {
     if context.meta().level < LEVEL_PLACEHOLDERS {
         return Ok(false);

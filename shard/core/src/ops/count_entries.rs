@@ -1,8 +1,9 @@
-//! CountEntries: one step in counting the entries that a directory gained below level 3, first the living and
-//! then the dead ones. Each entry records whether it has been counted, so other operations need not know how
-//! far counting has progressed.
+//! CountEntries: one step in adding to a directory's totals the entries that it gained below feature level 3,
+//! first the living and then the deleted ones. Each entry records whether it has been counted, so other
+//! operations need not know how far counting has progressed.
 //!
-//! In an anchor, the step marks the next links as unpropagated.
+//! In an anchor (the hidden directory of a hard-linked file), the step instead marks the next batch of links
+//! as having totals to propagate.
 
 use bytes::Bytes;
 use eggs_machine::table::{after, prefix_end};
@@ -33,7 +34,8 @@ pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::CountEntries) -
     answer(context, directory)
 }
 
-/// Returns where the next step continues, if there is one.
+/// Counts a batch of entries after `cursor`. Returns the cursor for the next step, or `None` if no entries
+/// are left.
 fn count_after(
     context: &mut ApplyContext<'_, '_>,
     directory: InodeId,

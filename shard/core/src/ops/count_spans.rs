@@ -2,8 +2,8 @@
 //! and later steps go through the inodes in id order. In the meantime, other operations keep the counts up to
 //! date for the files that have already been reached (SH-24).
 //!
-//! Directories come first in id order. Directories that got a policy below level 3 get their P rows along the
-//! way (SH-24).
+//! Directories come first in id order. Directories that got a policy below feature level 3 are added to the
+//! policy index (P rows) along the way (SH-24).
 
 use eggs_machine::table::{after, prefix_end};
 use eggs_machine::{Table, TableError};
@@ -27,7 +27,7 @@ pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, _: &pb::CountSpans) -> A
     done()
 }
 
-/// Starts counting when the group reaches level 3. A new group needs no further steps.
+/// Starts counting spans when the shard reaches feature level 3. A new shard needs no further steps.
 pub(super) fn begin(context: &mut ApplyContext<'_, '_>) -> Result<(), TableError> {
     let until = directories_after(context, 0)?;
     let is_done = until == before_files() && context.meta().next_block == 1;
@@ -40,7 +40,8 @@ fn before_files() -> u64 {
     InodeId::new(InodeType::File, ShardId(0), 0).0
 }
 
-/// Indexes the policies of the next directories. Returns the id up to which this is done.
+/// Indexes the policies of the next batch of directories. Returns the inode id up to which all directories
+/// are indexed.
 fn directories_after(context: &mut ApplyContext<'_, '_>, until: u64) -> Result<u64, TableError> {
     let from = after(&schema::directory_key(InodeId(until)));
     let rows = context.tx.page(&from, &prefix_end(&[schema::DIRECTORY]), ROWS)?;
@@ -55,7 +56,7 @@ fn directories_after(context: &mut ApplyContext<'_, '_>, until: u64) -> Result<u
     Ok(if rows.len() < ROWS { before_files() } else { last })
 }
 
-/// Deletes old counts. Returns true once all are deleted.
+/// Deletes a batch of old span counts. Returns true once all are deleted.
 fn clear(context: &mut ApplyContext<'_, '_>) -> Result<bool, TableError> {
     let mut is_clear = true;
     for tag in [schema::COUNT, schema::LISTED] {
@@ -66,7 +67,7 @@ fn clear(context: &mut ApplyContext<'_, '_>) -> Result<bool, TableError> {
     Ok(is_clear)
 }
 
-/// Counts the next files. Returns the id up to which all files are counted.
+/// Counts the spans of the next batch of files. Returns the inode id up to which all files are counted.
 fn count_after(context: &mut ApplyContext<'_, '_>, until: u64) -> Result<u64, TableError> {
     let from = prefix_end(&schema::id_key(schema::SPAN, until));
     let rows = context.tx.page(&from, &prefix_end(&[schema::SPAN]), ROWS)?;

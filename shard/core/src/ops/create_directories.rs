@@ -24,7 +24,7 @@ pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::CreateDirectori
     linked(first.0, 0, context.time.0)
 }
 
-/// The attributes of the last of several new directories.
+/// The attributes of the innermost directory in a chain of new nested directories.
 pub(crate) struct LastDirectoryAttributes {
     pub attributes: Option<pb::NewAttributes>,
     pub more: pb::MoreAttributes,

@@ -1,4 +1,4 @@
-//! CreateDirectory, a transaction step: creates a directory that no edge points to yet.
+//! CreateDirectory, a transaction step: creates a directory that no entry points to yet.
 //!
 //! DiscardDirectory undoes the step and deletes the directory without a trace.
 

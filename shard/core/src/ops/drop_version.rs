@@ -1,9 +1,9 @@
-//! DropVersion: an entry stops being a version of its key, and the newest remaining version may be revived in
-//! the same step (SH-30).
+//! DropVersion: a directory entry stops being a version of its S3 key, and the newest remaining version may
+//! become current again in the same step (SH-30).
 //!
-//! The dropped entry stays in the dead map, so history does not change. The writer finds the newest version,
-//! because that search can take any number of rows. The shard reads only a few rows to verify that the
-//! writer's result is still correct.
+//! The dropped entry stays among the deleted entries, so history does not change. The writer finds the newest
+//! version, because that search can take any number of rows. The shard reads only a few rows to verify that
+//! the writer's result is still correct.
 
 use eggs_machine::table::after;
 use eggs_machine::{Table, TableError};
@@ -17,8 +17,8 @@ use crate::ops::undelete;
 use crate::versions::{self, VersionEdgeRow, is_same_key};
 use crate::{departed, key_states, schema};
 
-/// Number of a name's deaths that are read to find one that the writer has missed. Only deaths that may be
-/// hidden from the writer are skipped.
+/// Number of a name's deleted entries that are read to find one that the writer has not seen. Only entries
+/// that may be hidden from the writer are skipped.
 const DEATHS_READ: usize = 64;
 
 pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::DropVersion) -> Answer {
@@ -54,7 +54,8 @@ pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::DropVersion) ->
         undelete::revive(context, death, &dead, &op.revive_as, state)?;
         context.continue_version(death, &op.revive_as)?;
     }
-    // The collector may have planned to keep these entries for much longer.
+    // Bring the garbage collector's next visit forward to now, because it may have planned to keep these
+    // entries for much longer.
     context.has_buried = false;
     if row.visit == 0 || row.visit > context.time.0 {
         context.plan_visit(directory, &mut row, context.time)?;
@@ -67,7 +68,7 @@ pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::DropVersion) ->
     done()
 }
 
-/// Validates the request, and returns a name of the key.
+/// Validates the request, and returns one of the entry names under which its S3 key is stored.
 fn check_request(op: &pb::DropVersion) -> Result<&[u8], pb::Error> {
     let malformed = |what: &str| Err(ShardError::Malformed.with(what));
     let revives = !op.revive_as.is_empty();
@@ -90,7 +91,7 @@ fn check_request(op: &pb::DropVersion) -> Result<&[u8], pb::Error> {
     Ok(&key[..])
 }
 
-/// Returns whether an object has one of the key's names, ignoring the name in `freed`.
+/// Returns whether an object exists under one of the S3 key's entry names, ignoring the name in `freed`.
 fn keeps_object(
     context: &ApplyContext<'_, '_>,
     directory: InodeId,
@@ -105,8 +106,8 @@ fn keeps_object(
     Ok(false)
 }
 
-/// Refuses a writer that has missed a death. Entries that left the directory before a grant are hidden from
-/// some writers (AR-6) and do not count.
+/// Fails if the key has a deleted entry that the writer has not seen. Entries that left the directory before
+/// a grant are hidden from some writers (AR-6) and do not count.
 fn check_seen(
     context: &ApplyContext<'_, '_>,
     (directory, row): (InodeId, &pb::DirectoryRow),

@@ -1,5 +1,5 @@
-//! ExpireEden: expires pending files that are past their deadline. This housekeeping needs no secret, because
-//! it only acts on deadlines that have already passed.
+//! ExpireEden: expires unfinished files that are past their deadline. This housekeeping does not need the
+//! cluster secret, because it only acts on deadlines that have already passed.
 
 use eggs_machine::table::after;
 use eggs_machine::{Row, Table, TableError};

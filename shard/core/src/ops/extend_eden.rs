@@ -1,8 +1,10 @@
-//! ExtendEden: completes the span in progress, adds pieces and lenders, and places the next span. If none of
-//! these is requested, it only extends the deadline. CertifyEarly only completes the span.
+//! ExtendEden: completes the span in progress of an unfinished (eden) file, adds shared ranges and their
+//! source files, and places the next span. If none of these is requested, it only extends the deadline.
+//! CertifyEarly only completes the span.
 //!
-//! An eden file has one span in progress. A writer that needs more stages each extra span (*aside*) in an
-//! eden file of its own, and then has these *join* the file in order (SH-34).
+//! An eden file has one span in progress. To write several spans at once, a writer stages each extra span
+//! (*aside*) in an eden file of its own, and then appends (*joins*) the staged spans to the file in order
+//! (SH-34).
 
 use eggs_proto::{InodeType, ServiceError, ShardError, pb};
 
@@ -75,7 +77,7 @@ fn join(
         return Err(ShardError::BadSpan.with(format_args!("{aside} is not one span in progress")).into());
     };
     let (file, mut row) = context.writing(joined.file, op.cookie)?;
-    // This also refuses a file that would join itself.
+    // The offset check also refuses a staged span that would be appended to its own file.
     let (size, _) = sums(&row, None)?;
     if joined.offset != size {
         let what = format_args!("span at {} of a file of {size} bytes", joined.offset);

@@ -1,6 +1,7 @@
-//! ForgetGarbage: removes blocks from the lists of expired eden files, after the leader has verified that
-//! they are erased. Returned loans are removed in the same way. An eden file that lists nothing any more is
-//! deleted. Objects that must wait a long time are deferred.
+//! ForgetGarbage: removes blocks from the garbage lists of expired unfinished (eden) files, after the leader
+//! has verified that the blocks are erased. Released references to shared data (loans) are removed in the
+//! same way. An eden file whose lists are empty is deleted. Bucket objects that must wait a long time to be
+//! erased are deferred.
 
 use std::collections::BTreeMap;
 

@@ -1,9 +1,9 @@
 //! HardLink: gives a file on this shard another name ([`crate::links`]). MarkLink: records that a link's name
 //! on another shard was created or removed.
 //!
-//! A link for a directory on another shard begins as a *stub*, a dead entry of the anchor that the client
-//! then undeletes into that directory. The coordinator therefore needs no new kind of transaction, and a
-//! client that exits halfway leaves only a dead entry.
+//! A link for a directory on another shard begins as a *stub*: a deleted entry in the file's hidden directory
+//! (anchor), which the client then undeletes into the destination directory. The coordinator therefore needs
+//! no new kind of transaction, and a client that exits halfway leaves only a deleted entry.
 
 use eggs_machine::Table;
 use eggs_proto::limits::LEVEL_0_4_0;
@@ -28,7 +28,8 @@ pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::HardLink) -> An
     let mut replaced = None;
     if to.shard() == context.shard {
         let (_, new) = context.directory(to.0)?;
-        // The coordinator compares the same two lists for a directory of another shard.
+        // Check that the old and the new directory are in the same access areas. The coordinator makes this
+        // check if the new directory is on another shard.
         let from = context.anchored(file)?.map_or(op.directory, |version| version.anchor);
         if let Some(old) = areas::of(&*context.tx, InodeId(from))? {
             areas::check_same(&old, &new.areas)?;
@@ -59,8 +60,8 @@ pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::HardLink) -> An
     Ok(pb::write_result::Result::HardLink(pb::HardLinkReply { link: link.0, anchor: anchor.0, replaced }))
 }
 
-/// Moves a file to a new anchor, and points its existing name at a link. The caller must write the anchor's
-/// row.
+/// Moves a file into a new hidden directory (anchor), and points the file's existing name at a link inode.
+/// The caller must write the anchor's row.
 fn first_link(
     context: &mut ApplyContext<'_, '_>,
     file: InodeId,
@@ -74,7 +75,7 @@ fn first_link(
     let version = version.ok_or_else(|| ShardError::NotFound.with(format_args!("inode {file}")))?;
 
     let anchor = context.new_inode(InodeType::Directory)?.for_links();
-    // An anchor does not count as a directory in the shard's weight.
+    // The hidden directory of a hard-linked file does not count towards the shard's load-balancing weight.
     context.count_gone(anchor);
     let mut row = pb::DirectoryRow {
         created_at: context.time.0,
@@ -96,8 +97,8 @@ fn first_link(
     Ok((anchor, row))
 }
 
-/// Creates a link, and counts it as named in its anchor's row. The link has the type of `file`, so that a
-/// walk stops at a symlink.
+/// Creates a link inode, and increments the count of named links in the row of the file's hidden directory
+/// (anchor). The link has the type of `file`, so that a path walk stops at a symlink.
 fn new_link(
     context: &mut ApplyContext<'_, '_>,
     file: InodeId,
@@ -114,7 +115,8 @@ fn new_link(
         named: true,
         created_at: now,
         changed_at: now,
-        // The next writer needs the policies of all names, and cannot wait for the totals (JA-14).
+        // Record the link's directory now. The file's next writer needs the policies of all its names, and
+        // cannot wait until the totals are propagated (JA-14).
         counted_in: if context.meta().level >= LEVEL_0_4_0 { directory.0 } else { 0 },
         areas: row.areas.clone(),
         ..Default::default()

@@ -1,8 +1,8 @@
 //! HoldFiles: a keep-alive for files that a client is using and that may have lost their names.
 //!
-//! If the request names a holder, neither a purge nor the collector removes the files until the holder
-//! releases them or stops renewing (GC-12). If it names none, nothing can release them, so they are protected
-//! only from the collector, for one hour (GC-4).
+//! If the request identifies its client (the holder), neither a purge nor the garbage collector removes the
+//! files until that client releases them or stops renewing (GC-12). Otherwise nothing can release the files,
+//! so they are protected only from the collector, for one hour (GC-4).
 
 use eggs_proto::limits::{BATCH_OPS_MAX, HOLD, IN_USE};
 use eggs_proto::{ServiceError, ShardError, Time, pb};
@@ -10,7 +10,8 @@ use eggs_proto::{ServiceError, ShardError, Time, pb};
 use crate::context::{Answer, ApplyContext, done};
 use crate::schema;
 
-/// Maximum number of holders that a row tracks individually. Thousands of hosts may read one file.
+/// Maximum number of clients whose keep-alives a file's row tracks individually. Thousands of hosts may read
+/// one file.
 const HOLDERS_MAX: usize = 32;
 
 pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::HoldFiles) -> Answer {
@@ -49,7 +50,7 @@ pub(crate) fn written_until(uses: &[pb::FileUse]) -> u64 {
     uses.iter().filter(|used| used.is_written).map(|used| used.until).max().unwrap_or(0)
 }
 
-/// Returns whether the collector must keep a file.
+/// Returns whether a keep-alive prevents the garbage collector from removing a file.
 pub(crate) fn is_held(row: &pb::FileRow, now: Time) -> bool {
     row.held_until.max(in_use_until(&row.uses)) > now.0
 }

@@ -1,5 +1,5 @@
-//! Lend: creates loans of this shard's published files for files on other shards. fsck also uses this
-//! operation to recreate lost loans.
+//! Lend: creates the references (loans) through which files on other shards share the data of this shard's
+//! published files. fsck also uses this operation to recreate lost references.
 
 use eggs_proto::{InodeId, pb};
 

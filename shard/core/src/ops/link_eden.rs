@@ -1,8 +1,9 @@
-//! LinkEden: publishes a file under a name, and certifies the span in progress in the same step.
+//! LinkEden: publishes an unfinished (eden) file under a name, and certifies the span in progress in the same
+//! step.
 //!
-//! A file can be *parked* instead. It then gets no name, and lends its contents to a new eden file of the
-//! same writer. The writer can read it and borrow from it regardless of what happens to directories, and it
-//! becomes garbage when the writer is gone.
+//! A file can be *parked* instead. It then gets no name, and a new eden file of the same writer holds a
+//! reference to its contents. The writer can read the parked file and share its data regardless of what
+//! happens to directories, and the file becomes garbage when the writer is gone.
 
 use bytes::Bytes;
 use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, TransactionId, pb};
@@ -81,8 +82,8 @@ struct PublishTarget<'a> {
     replaced: Option<&'a pb::EdgeRow>,
 }
 
-/// Finishes an eden file, and returns the file row for the caller to store. Any refusal happens before the
-/// first change.
+/// Completes an unfinished file, and returns the row of the published file for the caller to store. Any
+/// refusal happens before the first change.
 fn finish(
     context: &mut ApplyContext<'_, '_>,
     (file, mut row): (InodeId, pb::EdenRow),
@@ -119,8 +120,9 @@ fn finish(
     Ok(published)
 }
 
-/// Lists the blocks that were replaced during writing under a separate, already expired eden file, because
-/// they may contain data. Loans that no piece uses are listed there too.
+/// Moves the blocks that were replaced during writing to the garbage list of a separate, already expired
+/// unfinished file, because they may contain data. References to source files that no shared range uses are
+/// moved there too.
 fn keep_garbage(
     context: &mut ApplyContext<'_, '_>,
     file: InodeId,

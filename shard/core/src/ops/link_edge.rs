@@ -25,7 +25,7 @@ pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::LinkEdge) -> An
     Ok(reply)
 }
 
-/// Returns the edge of the empty directory that a moved directory replaces.
+/// Returns the entry of the empty directory that a moved directory replaces.
 fn replaced_directory(
     context: &ApplyContext<'_, '_>,
     directory: InodeId,
@@ -39,8 +39,8 @@ fn replaced_directory(
     Ok(edge)
 }
 
-/// Validates the target of an edge. A target on this shard must exist (SH-3). A directory may be locked by
-/// `transaction`, if that transaction revived it.
+/// Validates the target of a directory entry. A target on this shard must exist (SH-3). A directory may be
+/// locked by `transaction`, if that transaction revived it.
 pub(crate) fn target(
     context: &ApplyContext<'_, '_>,
     id: u64,

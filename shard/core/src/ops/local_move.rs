@@ -26,8 +26,8 @@ pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::LocalMove) -> A
     Ok(reply)
 }
 
-/// Checks that `id` is a file or symlink. Directories are not moved locally, because they have owners and
-/// only the coordinator can detect a cycle.
+/// Checks that `id` is a file or symlink. Directories are not moved without the coordinator, because their
+/// rows record their parent (owner), and only the coordinator can detect a cycle.
 pub(crate) fn movable(id: u64) -> Result<InodeId, pb::Error> {
     let id = InodeId(id);
     if id.is_null() || id.kind().is_none() || id.is_directory() {

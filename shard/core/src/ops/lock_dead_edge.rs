@@ -1,8 +1,9 @@
-//! LockDeadEdge, a transaction step: locks an owning dead edge whose target is being undeleted into another
-//! directory, so that no other operation undeletes or purges the target in the meantime.
+//! LockDeadEdge, a transaction step: locks a deleted entry whose target is being undeleted into another
+//! directory, so that no other operation undeletes or purges the target in the meantime. The entry must own
+//! its target.
 //!
-//! FreeDeadEdge releases the lock. If the target now lives, the edge stops owning it. Otherwise the step is
-//! simply undone.
+//! FreeDeadEdge releases the lock. If the target was undeleted, the entry stops owning it. Otherwise the step
+//! is simply undone.
 
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, TransactionId, pb};
 

@@ -1,5 +1,5 @@
-//! LockEdge, a transaction step: locks an edge, so that only the transaction can change it until it is
-//! unlocked or unlinked.
+//! LockEdge, a transaction step: locks a directory entry, so that only the transaction can change it until it
+//! is unlocked or unlinked.
 //!
 //! UnlockEdge undoes the step.
 
@@ -17,7 +17,7 @@ pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::LockEdge) -> An
     if edge.target != op.target {
         return Err(ShardError::Changed.with(quoted(&op.name)).into());
     }
-    // Only moves and exchanges lock the entry of a file.
+    // Only moves and exchanges run this step on a file, and an object lock forbids both.
     context.check_unlocked(edge.version)?;
     context.lock_edge(directory, &op.name, edge, op.transaction)?;
     done()

@@ -10,7 +10,7 @@ use crate::versions::VersionEdgeRow;
 
 pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::LockVersion) -> Answer {
     let entry = op.entry.as_ref().ok_or_else(|| ShardError::Malformed.with("a lock without its entry"))?;
-    // A lock on one name would not stop a write through another one.
+    // An object lock on one name would not stop a write through another hard link.
     if InodeId(entry.target).is_link() || InodeId(op.directory).is_anchor() {
         return Err(ShardError::Malformed.with("a file with hard links cannot be locked").into());
     }
@@ -26,7 +26,8 @@ pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::LockVersion) ->
             .with("the file of this version was moved or undeleted, so lock it there")
             .into());
     }
-    // The collector has not planned for the end of a legal hold, which has no date.
+    // Releasing a legal hold needs a new visit by the garbage collector, which could not schedule one because
+    // a legal hold has no expiry date.
     let is_released =
         before.has_legal_hold && !state.has_legal_hold && matches!(version, VersionEdgeRow::Dead(..));
     context.set_version_state(directory, version, state)?;

@@ -1,8 +1,8 @@
-//! MarkArea: one step in marking a tree as an area, or in clearing the marks again (ADR 0055).
+//! MarkArea: one step in marking a tree as an access area, or in clearing the marks again (ADR 0055).
 //!
 //! A directory is marked before its entries are examined. From then on, nothing can move from it to a
-//! directory without the mark, so its entries may be marked at any later time (AR-1). Only a locked entry may
-//! already be on its way out.
+//! directory without the mark, so its entries may be marked at any later time (AR-1). Only an entry that a
+//! transaction has locked may already be moving out of the directory.
 //!
 //! A directory is cleared after everything below it, because once it is cleared, its entries can leave the
 //! tree with whatever marks they still have.
@@ -38,7 +38,7 @@ pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::MarkArea) -> An
     Ok(pb::write_result::Result::MarkArea(reply))
 }
 
-/// Adds or clears the area in `areas`. Returns whether the list changed.
+/// Adds the operation's access area to `areas`, or removes it. Returns whether the list changed.
 fn mark(areas: &mut Vec<u64>, op: &pb::MarkArea) -> bool {
     match (areas.binary_search(&op.area), op.clears) {
         (Err(at), false) => areas.insert(at, op.area),
@@ -48,7 +48,8 @@ fn mark(areas: &mut Vec<u64>, op: &pb::MarkArea) -> bool {
     true
 }
 
-/// Marks or clears a file. `place` is the file's directory and name, if the step found it through an entry.
+/// Adds a file to the access area, or removes it. `place` is the file's directory and name, if the step found
+/// the file through an entry.
 fn mark_file(
     context: &mut ApplyContext<'_, '_>,
     file: InodeId,
@@ -92,8 +93,8 @@ fn mark_directory(
     let Some(mut row) = schema::get::<pb::DirectoryRow, _>(&*context.tx, &key)? else { return Ok(()) };
     let is_new = mark(&mut row.areas, op);
     if is_new {
-        // The holder of a write delegation may already have acknowledged moves that the new list would
-        // refuse.
+        // Check for a write delegation, because its holder may already have acknowledged moves that the new
+        // list of access areas would forbid.
         holds::check(&*context.tx, (directory, &row), context.token)?;
     }
     let (rows, cursor) = page(&*context.tx, directory, &op.cursor)?;
@@ -122,7 +123,8 @@ fn mark_directory(
         if target.is_directory() || target.shard() != context.shard {
             reply.below.push(target.0);
         } else if !(directory.is_anchor() && target.is_link()) {
-            // The condition excludes stubs, which are about to move to some other directory.
+            // The condition excludes hard links that are still in their file's hidden directory (stubs),
+            // because they are about to move to some other directory.
             mark_file(context, target, Some((directory, name)), op, reply)?;
         }
     }

@@ -1,8 +1,8 @@
 //! PlaceReplacements: places copies of some of a span's blocks on other block services. Like all data that is
-//! being written, the copies belong to an eden file, until SwapBlocks moves them into the span.
+//! being written, the copies belong to an unfinished (eden) file, until SwapBlocks moves them into the span.
 //!
-//! The span may belong to a published or a pending file. The writer of a pending file notices nothing, so a
-//! disk can be drained without waiting for writers.
+//! The span may belong to a published or an unfinished file. The writer of an unfinished file notices
+//! nothing, so a disk can be drained without waiting for writers.
 
 use eggs_machine::Table;
 use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, ShardId, pb};
@@ -17,12 +17,12 @@ pub(crate) struct BlocksToReplace {
     pub span: pb::Span,
     pub blocks: pb::Blocks,
     pub indexes: Vec<usize>,
-    /// The pending file's row, if this is its span in progress.
+    /// The row of the unfinished file, if the blocks belong to the span that is still being written.
     pub writing: Option<pb::EdenRow>,
 }
 
 impl BlocksToReplace {
-    /// Returns the services of the span's other blocks.
+    /// Returns the block services of the span's blocks that are not being replaced.
     pub fn kept(&self) -> Vec<u64> {
         let kept = |index: &usize| !self.indexes.contains(index);
         (0..self.blocks.blocks.len())
@@ -92,7 +92,7 @@ pub(crate) fn apply(
     check_services(blocks_to_replace.indexes.len(), &choices.block_services)?;
     let kept = blocks_to_replace.kept();
     if choices.block_services.iter().any(|service| kept.contains(service)) {
-        // The span has changed since the leader chose.
+        // The span has changed since the leader chose the block services for the copies.
         return Err(ShardError::Changed.with("other blocks of the span").into());
     }
     if choices.cookie == 0 {
@@ -101,8 +101,8 @@ pub(crate) fn apply(
     let eden = context.new_inode(InodeType::File)?;
     let BlocksToReplace { file, span, mut blocks, indexes, .. } = blocks_to_replace;
     let old = std::mem::take(&mut blocks.blocks);
-    // The copy in the bucket stays with the span. If the eden file listed it too, it would be erased with
-    // that file (TI-2).
+    // The copy in the bucket stays with the span. If the new unfinished file listed that copy too, the copy
+    // would be erased with that file (TI-2).
     blocks.copy = None;
     for (&index, &block_service) in indexes.iter().zip(&choices.block_services) {
         let block = context.new_block()?.0;

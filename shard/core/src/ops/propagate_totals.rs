@@ -3,8 +3,8 @@
 //!
 //! Totals are absolute and versioned, so each of these operations may be repeated or arrive late (TO-3). A
 //! directory that receives totals is not marked as unpropagated. Instead, the inode that changed stays marked
-//! until the root's totals include the change (TO-2). The exception is a child that was awaited, because a
-//! reader may have listed that child's shard before the child was marked.
+//! until the root's totals include the change (TO-2). The exception is a directory that receives a child's
+//! first report, because a reader may have listed that child's shard before the child was marked.
 
 use eggs_machine::Table;
 use eggs_proto::pb::write_result::Result as Reply;

@@ -1,10 +1,10 @@
-//! Purge: permanently deletes a dead edge and the file that it owns.
+//! Purge: permanently removes a deleted directory entry and the file that it owns.
 //!
-//! PurgeDeadEdge, a transaction step, deletes an edge that owns its target. The transaction then purges the
-//! target.
+//! PurgeDeadEdge, a transaction step, removes a deleted entry that owns its target. The transaction then
+//! purges the target.
 //!
-//! The edge's directory may be a removed one. Living inodes are never affected, because a dead edge never
-//! owns a living inode (SH-16).
+//! The entry's directory may be a removed one. Living inodes are never affected, because a deleted entry
+//! never owns a living inode (SH-16).
 
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, TransactionId, pb};
 
@@ -19,8 +19,8 @@ pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::Purge) -> Answe
     let death = DeadEdgeRef { directory, name: &op.name, died_at: Time(op.died_at) };
     // Unlike the collector, a purge requested by a user has no waiting period.
     let removal = pb::Removal { pins_read_at: 0, ..removal::order(op.removal.as_ref())? };
-    // A caller that saw the edge own its target intends to delete that target. If it has been undeleted
-    // since, the request no longer applies.
+    // If the deleted entry owned its target when the caller saw it, the caller intends to purge that target.
+    // Refuse the request if the target has been undeleted since.
     let row = if op.owned {
         context.owning_edge(death, op.target, TransactionId(0))?
     } else {

@@ -1,5 +1,5 @@
 //! PurgeDirectory, a transaction step: permanently deletes a removed directory. The transaction has already
-//! locked it while it had no entries, and no edge owns it any more.
+//! locked the directory while it was empty, and no directory entry owns it any more.
 
 use eggs_proto::{ServiceError, ShardError, pb};
 

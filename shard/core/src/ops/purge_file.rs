@@ -1,8 +1,9 @@
-//! PurgeFile, a transaction step: permanently deletes a file or symlink that no edge owns any more.
+//! PurgeFile, a transaction step: permanently deletes a file or symlink that no directory entry owns any
+//! more.
 //!
-//! The file becomes an expired eden file, like one left by a dead writer, which lists its blocks until they
-//! are erased. A file without blocks is deleted immediately. A file with loans is kept without a name until
-//! its last loan ends (LN-1).
+//! The file becomes an expired unfinished (eden) file, like one left by a crashed writer, which lists its
+//! blocks until they are erased. A file without blocks is deleted immediately. A file whose data other files
+//! share is kept without a name until the last of their references (loans) is released (LN-1).
 
 use bytes::Bytes;
 use eggs_machine::{Table, TableError};
@@ -15,7 +16,7 @@ use crate::{garbage, pieces};
 /// Maximum number of spans without blocks that are deleted immediately. A file with more is left for the
 /// eraser.
 const IMMEDIATE_DELETE_SPANS_MAX: usize = 64;
-/// A cookie that is never issued, for eden files that have no writer.
+/// A cookie that is never issued, for unfinished files that have no writer.
 pub(crate) const NO_WRITER: u64 = 1;
 
 pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::PurgeFile) -> Answer {
@@ -44,8 +45,8 @@ pub(crate) fn purge(context: &mut ApplyContext<'_, '_>, file: InodeId) -> Result
     context.purged.lent_files += 1;
     context.purged.lent_bytes = context.purged.lent_bytes.saturating_add(pieces::own_sums(&row).0);
     context.forget_attributes(file)?;
-    // Mark the file for the janitor. The area check may no longer find it by name, and its borrowers need
-    // access to it.
+    // Queue the file for the janitor. The check of an access area may no longer find the file by name, and
+    // the files that share its data need access to it.
     if !row.unchecked_areas.is_empty() && context.tx.get(&schema::mark_key(file))?.is_none() {
         context
             .put(schema::mark_key(file), &pb::MarkRow { directory: row.counted_in, name: Bytes::new() })?;
@@ -53,7 +54,8 @@ pub(crate) fn purge(context: &mut ApplyContext<'_, '_>, file: InodeId) -> Result
     context.put(key, &pb::FileRow { nameless: true, xattrs: Vec::new(), ..row })
 }
 
-/// Purges all `files` that are nameless and have no loans, and then does the same for their lenders.
+/// Purges all `files` that have no name and whose data no other file shares, and then does the same for their
+/// own source files.
 pub(crate) fn purge_unlent(
     context: &mut ApplyContext<'_, '_>,
     mut files: Vec<InodeId>,
@@ -69,7 +71,8 @@ pub(crate) fn purge_unlent(
     Ok(())
 }
 
-/// Turns a published file into garbage. Returns the lenders whose loan ended as a result.
+/// Turns a published file into garbage. Returns the source files of shared data that it no longer references
+/// as a result.
 fn remove(
     context: &mut ApplyContext<'_, '_>,
     file: InodeId,

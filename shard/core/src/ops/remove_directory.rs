@@ -1,5 +1,5 @@
-//! RemoveDirectory, a transaction step: clears the owner of a directory that the transaction has locked and
-//! whose name has been unlinked.
+//! RemoveDirectory, a transaction step: clears the parent (owner) of a directory that the transaction has
+//! locked and whose name has been unlinked.
 
 use eggs_proto::{ServiceError, ShardError, pb};
 

@@ -18,7 +18,7 @@ pub(crate) fn apply(
     if indexes.len() > garbage_capacity {
         return Err(ShardError::NoBlockServices.with("too many blocks were replaced").into());
     }
-    // The span may have changed since the leader chose.
+    // The span may have changed since the leader chose the new block services.
     let kept = |index: &usize| !indexes.contains(index);
     if (0..blocks.blocks.len())
         .filter(kept)

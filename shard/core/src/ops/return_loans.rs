@@ -1,5 +1,5 @@
-//! ReturnLoans: ends loans, and purges nameless files that have no loans left. TrustLoans: lets a shard that
-//! may have lost loans purge files again.
+//! ReturnLoans: releases references to shared data (loans), and purges nameless files that are no longer
+//! referenced. TrustLoans: lets a shard that may have lost such references purge files again.
 
 use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 
@@ -12,7 +12,8 @@ pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::ReturnLoans) ->
     let lenders = lenders.collect::<Result<Vec<_>, _>>()?;
     for loan in &op.loans {
         let (lender, borrower) = (InodeId(loan.lender), InodeId(loan.borrower));
-        // LN-2. Only the caller knows the state of a borrower on another shard.
+        // Keep the reference if the file that shares the data is on this shard and still uses it (LN-2). Only
+        // the caller knows the state of such a file on another shard.
         if borrower.shard() != context.shard || !loans::is_in_use(&*context.tx, lender, borrower)? {
             context.tx.delete(schema::loan_key(lender, borrower))?;
         }

@@ -1,6 +1,6 @@
-//! ReviveDirectory, a transaction step: gives a removed directory an owner again, and otherwise leaves it as
-//! it was. The directory is locked because no name leads to it yet, so a client that still knows its id
-//! cannot add anything to it.
+//! ReviveDirectory, a transaction step: gives a removed directory a parent (owner) again, and otherwise
+//! leaves it as it was. The directory is locked because no name leads to it yet, so a client that still knows
+//! its id cannot add anything to it.
 //!
 //! RemoveDirectory undoes the step.
 
@@ -17,7 +17,8 @@ pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::ReviveDirectory
     }
     let (_, mut row) = removed(context, op.directory)?;
     row.owner = op.owner;
-    // The revived directory's policies are its own again, so it has no successor.
+    // Clear the successor (the directory that took over this one's settings), because the revived directory
+    // uses its own policies again.
     row.successor = 0;
     row.transaction = op.transaction;
     context.put(schema::directory_key(directory), &row)?;

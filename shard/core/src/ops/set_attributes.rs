@@ -26,7 +26,8 @@ pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: pb::SetAttributes) -
         if replaced.mtime.take().is_some() && context.has_past() {
             row.mtime_set_at = context.time.0;
         }
-        // Exports look only where the totals show a change.
+        // Record the change in the totals, because exports scan only the directories whose totals show a
+        // change.
         if context.meta().level >= LEVEL_0_4_0 && replaced != pb::PastAttributesRow::default() {
             context.note_change(inode, false)?;
         }
@@ -62,8 +63,9 @@ pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: pb::SetAttributes) -
     done()
 }
 
-/// Stores the state of a [stamped record](xattr_alias) as readers have seen it, before the time or the record
-/// changes. Otherwise `touch` would invalidate valid notes, and a new record would revive invalid ones.
+/// Stores whether a file's [stamped record](xattr_alias) of S3 metadata is valid, as readers have seen it,
+/// before the modification time or the record changes. Otherwise `touch` would invalidate valid metadata
+/// attributes (notes), and a new record would revive invalid ones.
 fn settle_record(row: &mut pb::FileRow, op: &pb::SetAttributes) {
     let mtime = Time(row.mtime);
     let mut all = pairs(&row.xattrs);
@@ -73,7 +75,8 @@ fn settle_record(row: &mut pb::FileRow, op: &pb::SetAttributes) {
     if let Some((_, record)) = all.iter_mut().find(|(name, _)| name == RECORD) {
         xattr_alias::confirm(record, Some(mtime));
     } else if op.mtime.is_some() && all.iter().any(|(name, _)| name == NOTED) {
-        // `cp -a` may set a record after its notes, but it sets no time in between.
+        // Invalidate S3 metadata attributes (notes) that have no record only when the modification time is
+        // set. `cp -a` may set the record after the notes, but it sets no time in between.
         xattr_alias::outdate(&mut all, mtime);
     }
     row.xattrs = stored(all);

@@ -1,5 +1,5 @@
-//! SetLevel: raises the group to a level. The leader logs this once all stores support that level
-//! ([`crate::level`]).
+//! SetLevel: raises the shard's feature level. The leader logs this once all metadata daemons support that
+//! level ([`crate::level`]).
 
 use eggs_machine::TableError;
 use eggs_proto::limits::{LEVEL_0_4_0, LEVEL_LOANS, LEVEL_PAST, LEVEL_PLACEHOLDERS};
@@ -38,7 +38,8 @@ fn keep(context: &mut ApplyContext<'_, '_>, keep_ns: u64) -> Result<(), TableErr
         let kept = pb::Kept { keep_ns: Some(keep_ns), ..pb::Kept::default() };
         policies.snapshot = retention::to_snapshot(&kept);
         policies.retention = Some(pb::Retention { kept: Some(kept), ..Default::default() });
-        // A cluster created by 0.2.0 gets here at level 2, and may have readers that do not support pieces.
+        // Enable data sharing only at a feature level that supports it. A cluster created by 0.2.0 gets here
+        // at level 2, and may have readers that do not support shared ranges.
         if context.meta().level >= LEVEL_LOANS {
             policy::set_share(&mut policies, Some(true));
         }

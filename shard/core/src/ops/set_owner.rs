@@ -1,4 +1,4 @@
-//! SetOwner, a transaction step: sets the new owner of a moved directory.
+//! SetOwner, a transaction step: records the new parent (owner) of a moved directory.
 
 use eggs_proto::limits::FORMER_PARENTS_MAX;
 use eggs_proto::{InodeId, ServiceError, ShardError, pb};
@@ -12,7 +12,7 @@ pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::SetOwner) -> An
     done()
 }
 
-/// Returns the directory's row with its new owner.
+/// Returns the directory's row with its new parent (owner).
 pub(crate) fn owned(
     context: &ApplyContext<'_, '_>,
     directory: u64,
@@ -29,8 +29,8 @@ pub(crate) fn owned(
     Ok((directory, pb::DirectoryRow { owner, ..row }))
 }
 
-/// Records the directory's current parent as a former parent. The directory's history from that time is
-/// retained according to that parent's policies.
+/// Records the directory's current parent as a former parent. The history that the directory accumulated
+/// under that parent is retained according to that parent's policies.
 pub(crate) fn leave(context: &ApplyContext<'_, '_>, row: &mut pb::DirectoryRow) {
     if !context.has_past() {
         return;

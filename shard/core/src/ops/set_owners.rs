@@ -1,5 +1,5 @@
-//! SetOwners, a transaction step: sets the new owners of exchanged directories on one shard. Either all of
-//! them are updated or none.
+//! SetOwners, a transaction step: records the new parents (owners) of exchanged directories on one shard.
+//! Either all of them are updated or none.
 
 use eggs_proto::{ServiceError, ShardError, pb};
 

@@ -19,7 +19,8 @@ pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::SetQuota) -> An
     totals::set_quota(&mut policies, quota);
     row.policies = (policies != pb::Policies::default()).then_some(policies);
     row.changed_at = context.changed_at();
-    // Clear the successor, which does not have this new setting.
+    // Clear the successor (the directory that took over this one's settings), because it lacks this new
+    // setting.
     row.successor = 0;
     context.changing(directory)?.own.get_or_insert_default().quotas = tally::quota(&row).is_some().into();
     context.note_policies(directory, &row)?;

@@ -20,7 +20,8 @@ pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::SetRetention) -
     let unset = words.map(|&number| Word::from_number(number)).collect::<Option<Vec<Word>>>();
     let unset = unset.ok_or_else(|| malformed("a word of the policy".to_owned()))?;
     let mut policies = row.policies.take().unwrap_or_default();
-    // A directory whose policy was stored by 0.1.0 has kept everything until now.
+    // Read the directory's previous retention. A policy that was stored by 0.1.0 counts as having retained
+    // all history until now.
     let mut own = retention::own(&policies);
     if let Some(kept) = own.as_mut().and_then(|own| own.kept.as_mut()) {
         kept.locked.take_if(|_| op.unset.contains(&LOCKED));
@@ -32,7 +33,8 @@ pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::SetRetention) -
     policies.snapshot = retention::to_snapshot(&kept);
     row.policies = (policies != pb::Policies::default()).then_some(policies);
     row.changed_at = context.changed_at();
-    // Clear the successor, which does not have this new setting.
+    // Clear the successor (the directory that took over this one's settings), because it lacks this new
+    // setting.
     row.successor = 0;
     context.note_policies(directory, &row)?;
     context.put(schema::directory_key(directory), &row)?;

@@ -12,7 +12,8 @@ pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::SetSharing) -> 
     policy::set_share(&mut policies, op.share);
     row.policies = (policies != pb::Policies::default()).then_some(policies);
     row.changed_at = context.changed_at();
-    // Clear the successor, which does not have this new setting.
+    // Clear the successor (the directory that took over this one's settings), because it lacks this new
+    // setting.
     row.successor = 0;
     context.note_policies(directory, &row)?;
     context.put(schema::directory_key(directory), &row)?;

@@ -1,5 +1,6 @@
-//! SettleEdge, a transaction step: points a name that the transaction has locked at its new inode, and
-//! unlocks it. The change is backdated to the instant at which the name's old inode got the other name.
+//! SettleEdge, a transaction step of an exchange: points a name that the transaction has locked at its new
+//! inode, and unlocks the name. The change is backdated to the instant at which the name's old inode got the
+//! other name.
 
 use eggs_proto::{ServiceError, ShardError, Time, TransactionId, pb};
 
@@ -11,7 +12,8 @@ pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::SettleEdge) -> 
     let (directory, row) = context.directory(op.directory)?;
     let new = target(context, op.new_target, TransactionId(op.transaction))?;
     let edge = context.free_edge(directory, &op.name, TransactionId(op.transaction))?;
-    // The edge must be locked, because only then can no reader have seen it as living since the exchange.
+    // The entry must be locked, because only the lock guarantees that no reader has seen the entry as living
+    // since the exchange.
     if edge.target != op.target || edge.target == new.0 || edge.transaction != op.transaction {
         return Err(ShardError::Changed.with(quoted(&op.name)).into());
     }

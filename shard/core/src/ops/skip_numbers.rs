@@ -1,10 +1,10 @@
 //! SkipNumbers: advances the id counters when a shard continues from its only surviving replica. The ids that
 //! the lost replicas had issued are unknown here, and may exist in other shards, on disks and in programs, so
-//! new ids start far beyond them. Loans may have been lost as well (LN-1).
+//! new ids start far beyond them. References to shared data (loans) may have been lost as well (LN-1).
 //!
-//! A restore also skips numbers (BK-4). This works at every level, because the backup may be from just before
-//! the shard's level was raised, and only the restored replica applies the command. Lease ids are instants,
-//! so they need no gap.
+//! A restore also skips ids (BK-4). This works at every feature level, because the backup may be from just
+//! before the shard's level was raised, and only the restored replica applies the command. Lease ids are
+//! instants, so they need no gap.
 
 use eggs_machine::{Table, TableError};
 use eggs_proto::limits::{DIRECTORIES_SKIPPED_BY_RESTORE, LEVEL_LOANS, NUMBER_END};
@@ -23,7 +23,8 @@ pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::SkipNumbers) ->
     for next in [&mut meta.next_file, &mut meta.next_symlink, &mut meta.next_block] {
         *next = next.saturating_add(op.count());
     }
-    // Directory ids skipped by a restore count as gone, so that the shard's weight is unchanged.
+    // Count the directory ids skipped by a restore as deleted directories, so that the shard's load-balancing
+    // weight is unchanged.
     let gone = u64::from(op.restores) * DIRECTORIES_SKIPPED_BY_RESTORE;
     meta.gone_directories = meta.gone_directories.saturating_add(gone);
     meta.next_directory = meta.next_directory.saturating_add(if gone == 0 { op.count() } else { gone });

@@ -21,8 +21,8 @@ pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: pb::StartEden, choic
     // A removed directory keeps its row until it is purged.
     let may_be_removed =
         op.may_move && context.tx.get(&schema::directory_key(InodeId(op.directory)))?.is_some();
-    // The holder of a write delegation stores contents ahead of its queue, which may not have created the
-    // directory yet.
+    // Do not require the directory to exist for a queued operation. The holder of a write delegation uploads
+    // contents before it sends the queued operations, which may include creating the directory.
     if context.queued.is_none() && !may_be_removed {
         beside(context, op.directory)?;
     }

@@ -40,8 +40,8 @@ pub(crate) fn apply(
     }
     let span = pb::Span { blocks: Some(blocks), ..span };
     if let Some(mut writing) = writing {
-        // The writer has or will have proofs for the old blocks. Record the indexes as moved, because the
-        // copies were proven here.
+        // The writer has or will have write proofs only for the old blocks. Record these indexes as moved,
+        // because this operation has already verified the proofs of the copies.
         writing.moved.extend(indexes.into_iter().map(|index| index as u32));
         writing.moved.sort_unstable();
         writing.moved.dedup();

@@ -1,6 +1,6 @@
-//! SwapContents: replaces the spans of a published file with the spans of an eden file that has the same
-//! contents. The eden file takes over the old blocks and loans and expires, which makes them garbage. A file
-//! with pieces becomes a plain file.
+//! SwapContents: replaces the spans of a published file with the spans of an unfinished (eden) file that has
+//! the same contents. The eden file takes over the old blocks and references to shared data, and expires,
+//! which makes them garbage. A file with shared ranges becomes a plain file.
 
 use eggs_machine::{Row, TableError};
 use eggs_proto::limits::{LENDERS_MAX, LEVEL_LOANS, SWAP_SPANS_BEFORE_LOANS, SWAP_SPANS_MAX};
@@ -26,7 +26,8 @@ pub(crate) fn apply(
     let mut published = file_row(&*context.tx, file)?;
     let (eden, mut row) = context.writing(op.eden, op.cookie)?;
     if row.composition.is_some() || !row.lenders.is_empty() {
-        // The pieces could come from a file that borrows from this one, which would create a cycle (LN-3).
+        // Refuse shared ranges. Their source could be a file that itself shares this file's data, which would
+        // create a cycle (LN-3).
         return Err(ShardError::BadSpan.with(format_args!("pieces for the contents of {file}")).into());
     }
     let certified = context.certified(eden, &mut row, op.certify.as_ref(), &choices.proven_blocks)?;
@@ -76,7 +77,7 @@ fn spans(context: &ApplyContext<'_, '_>, file: InodeId, more: usize) -> Result<V
     Ok(rows)
 }
 
-/// Each file gets the other's spans.
+/// Swaps the spans of two files.
 fn exchange(
     context: &mut ApplyContext<'_, '_>,
     one: InodeId,

@@ -1,9 +1,9 @@
 //! SwapSpan: changes where a span is stored. A span on disks can get a copy in a bucket, a span that is in
-//! both can drop either one, a span in a bucket can return to the disks, and a fitted span can get another
-//! layout.
+//! both can drop either one, a span in a bucket can return to the disks, and a span with an automatically
+//! chosen (fitted) layout can get another layout.
 //!
-//! Dropped blocks become the garbage of an eden file. A span never loses its last set of blocks, and gains
-//! blocks only with their proofs (TI-1).
+//! Dropped blocks become the garbage of an unfinished (eden) file. A span never loses its last set of blocks,
+//! and gains blocks only with their write proofs (TI-1).
 
 use eggs_machine::TableError;
 use eggs_proto::limits::CLASS_CLOUD;
@@ -81,8 +81,8 @@ fn is_on_disks(span: &pb::Span) -> bool {
     span.storage_class != u32::from(CLASS_CLOUD)
 }
 
-/// Takes the only span of an eden file. `what` describes the spans that `fits` accepts, for the error
-/// message.
+/// Extracts the only span of an unfinished file. `what` describes the spans that `fits` accepts, for the
+/// error message.
 fn proven_span(
     context: &ApplyContext<'_, '_>,
     add: &pb::AddCopy,

@@ -1,12 +1,12 @@
-//! TakeNumbers: allocates unique numbers for files that a program handles before the cluster knows about
-//! them. A single shard issues all of them.
+//! TakeNumbers: allocates unique identity numbers for files that a program uses before the cluster knows
+//! about them. A single shard issues all of the numbers.
 
 use eggs_proto::limits::{NUMBER_END, NUMBERS_TAKEN};
 use eggs_proto::{ServiceError, ShardError, ShardId, pb};
 
 use crate::context::{Answer, ApplyContext};
 
-/// The shard that issues the numbers.
+/// The shard that issues file identity numbers.
 pub(crate) const GIVES_NUMBERS: ShardId = ShardId(0);
 
 pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, _: &pb::TakeNumbers) -> Answer {

@@ -1,7 +1,7 @@
-//! Undelete: creates a living edge from a dead edge that owns its target, in the same directory and at the
-//! current instant. History is unchanged, but the dead edge no longer owns the target.
+//! Undelete: creates a living entry from a deleted entry that owns its target, in the same directory and at
+//! the current instant. History is unchanged, but the deleted entry no longer owns the target.
 //!
-//! The target may be on any shard. An owned inode always exists (SH-16), because a purge deletes the edge
+//! The target may be on any shard. An owned inode always exists (SH-16), because a purge removes the entry
 //! first. UndeleteEdge, a transaction step, does the same for a directory that the transaction has revived.
 
 use eggs_machine::TableError;

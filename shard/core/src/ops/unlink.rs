@@ -1,4 +1,4 @@
-//! Unlink: moves the entry of a file or symlink to the dead map.
+//! Unlink: moves the entry of a file or symlink to the table of deleted entries.
 
 use eggs_proto::names::ANCHORED;
 use eggs_proto::{InodeId, ServiceError, ShardError, TransactionId, pb};
@@ -8,7 +8,8 @@ use crate::edges::quoted;
 use crate::publish::expect;
 
 pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::Unlink) -> Answer {
-    // Writers keep unfinished contents under other names of an anchor.
+    // In the hidden directory of a hard-linked file (anchor), any name except `ANCHORED` may be unlinked.
+    // Writers store unfinished contents under those names.
     let (directory, row) = if op.name == ANCHORED {
         context.directory(op.directory)?
     } else {
@@ -25,7 +26,7 @@ pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::Unlink) -> Answ
     // Exclude queued operations, because programs have seen a file even if the queue creates and removes it
     // within one command.
     if context.is_unseen(&edge) && context.queued.is_none() {
-        // Make the edge's interval empty, so that purging it leaves no gap at any instant (SH-5).
+        // Make the entry's lifetime an empty interval, so that purging it leaves no gap in history (SH-5).
         edge.created_at = context.time.0;
     }
     context.unlink(directory, &op.name, &edge, true, context.time, None)?;

@@ -1,5 +1,6 @@
-//! UnlinkEdge, a transaction step: moves a living entry to the dead map. `owned` is false if the inode lives
-//! on elsewhere. The entry may be locked by the same transaction, and that lock is removed with it.
+//! UnlinkEdge, a transaction step: moves a living entry to the table of deleted entries. `owned` is false if
+//! the inode lives on elsewhere. The entry may be locked by the same transaction, and that lock is removed
+//! with it.
 
 use eggs_proto::{ServiceError, ShardError, Time, TransactionId, pb};
 
@@ -14,8 +15,8 @@ pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::UnlinkEdge) -> 
     }
     let died_at = match Time(op.died_at) {
         Time::ZERO => context.time,
-        // The edge was locked before it died, so the time of death must be after its creation and not in the
-        // future.
+        // The entry was locked before it was deleted, so its deletion time must be after its creation and not
+        // in the future.
         at if at.0 > edge.created_at && at <= context.time => at,
         at => return Err(ShardError::Malformed.with(format_args!("a death at {}", at.0)).into()),
     };

@@ -1,5 +1,5 @@
-//! Unmark: clears the marks of files that the janitor will not restripe, or has checked for an area
-//! ([`crate::unchecked`]).
+//! Unmark: removes files from the janitor's work list (the marks), because the janitor will not restripe them
+//! or has checked them for an access area ([`crate::unchecked`]).
 
 use eggs_machine::TableError;
 use eggs_proto::limits::BATCH_OPS_MAX;
@@ -21,7 +21,7 @@ pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::Unmark) -> Answ
     done()
 }
 
-/// Makes the contents of a file accessible to an area.
+/// Makes the contents of a file readable through the grants of an access area.
 pub(crate) fn open(context: &mut ApplyContext<'_, '_>, file: InodeId, area: u64) -> Result<(), TableError> {
     let key = schema::file_key(file);
     let row: Option<pb::FileRow> = schema::get(&*context.tx, &key)?;

@@ -1,6 +1,6 @@
-//! Visited: the collector reports that it has examined the dead entries of a directory, and schedules its
-//! next visit. It can also report former parents that no longer retain anything, so that they can be
-//! forgotten.
+//! Visited: the garbage collector reports that it has examined the deleted entries of a directory, and
+//! schedules its next visit. It can also report former parents whose policies no longer retain any of the
+//! directory's history, so that they can be forgotten.
 
 use eggs_proto::{Time, pb};
 
@@ -10,7 +10,7 @@ use crate::schema::{self, ShardTable};
 pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::Visited) -> Answer {
     let directory = local_directory(context.shard, op.directory)?;
     let key = schema::directory_key(directory);
-    // A purged directory needs no visits.
+    // A purged directory needs no more visits by the garbage collector.
     let Some(mut row) = schema::get::<pb::DirectoryRow, _>(&*context.tx, &key)? else { return done() };
     // A removed directory uses the policies of its last parent, even while a transaction is trying to revive
     // it, so keep its former parents.
@@ -27,7 +27,8 @@ pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::Visited) -> Ans
     let next = match (has_dead, op.next) {
         (false, _) => Time::ZERO,
         (true, 0) if row.visit != 0 => Time(row.visit),
-        // No visit was ever scheduled for entries that died before the group reached the level.
+        // Schedule a visit now. None was ever scheduled for entries that were deleted before the shard's
+        // feature level supported visits.
         (true, 0) => context.time,
         (true, next) => Time(next),
     };

@@ -46,7 +46,8 @@ impl ApplyContext<'_, '_> {
         self.put(schema::archive_visit_key(until, inode, until), &pb::Done {})
     }
 
-    /// Removes the archived row of a key that [`due`] has returned, or plans its next visit.
+    /// Removes the archived attribute row for a visit key that [`due`] has returned, or schedules the garbage
+    /// collector's next visit to that row.
     pub fn visit_archived(&mut self, visit: &[u8], order: &pb::Removal) -> Result<(), TableError> {
         let Some(Key::ArchiveVisit(_, inode, until)) = Key::parse(visit) else {
             return Err(TableError("a key of the archive's visits is invalid".to_owned()));
@@ -85,7 +86,8 @@ impl ApplyContext<'_, '_> {
     }
 }
 
-/// Returns the first `limit` visits that are scheduled for `until` or earlier.
+/// Returns the garbage collector's first `limit` visits to archived attributes that are scheduled for `until`
+/// or earlier.
 pub(crate) fn due(view: &dyn Table, until: Time, limit: usize) -> Result<Vec<Row>, TableError> {
     let end = prefix_end(&schema::id_key(schema::ARCHIVE_VISIT, until.0));
     view.page(&[schema::ARCHIVE_VISIT], &end, limit)
@@ -98,8 +100,8 @@ pub(super) fn first_after(view: &dyn Table, inode: InodeId, at: Time) -> Result<
     Ok(view.page(&schema::archived_key(inode, at.next()), &end, 1)?.pop())
 }
 
-/// Returns the extended attributes of an archived row, or `None` if they did not change until the first A
-/// row.
+/// Returns the extended attributes of an archived row, or `None` if they did not change between that row and
+/// the oldest row of recent attribute history (the A table).
 pub(super) fn xattrs(
     view: &dyn Table,
     inode: InodeId,

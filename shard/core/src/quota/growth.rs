@@ -32,7 +32,8 @@ struct DirectoryQuotaInfo {
     /// Whether the caller may write here. A caller without rights is not charged, because it could otherwise
     /// use up the credit of others.
     is_writable: bool,
-    /// The lease that has a write delegation on the directory, if its lifetime is short enough for a reserve.
+    /// The lease that has a write delegation on the directory, if the lease's lifetime is shorter than the
+    /// lifetime of reserved quota credit.
     held_by: u64,
 }
 
@@ -44,14 +45,15 @@ struct NewEntryName<'a> {
     replace: i32,
 }
 
-/// The result of examining one operation.
+/// The quota charge and constraints that were computed for one operation.
 #[derive(Default)]
 struct OpGrowth {
     charge: Charge,
     assumed: Option<pb::Assumed>,
     parity_min: u32,
     refusal: Option<pb::Error>,
-    /// The size of the file that the operation publishes, unless it is published in an anchor.
+    /// The size of the file that the operation publishes, unless it is published in the hidden directory of a
+    /// hard-linked file.
     published: Option<Amount>,
 }
 
@@ -62,11 +64,11 @@ pub(super) struct GrowthCalculator<'a> {
     purse: &'a Purse,
     grants: Option<&'a [pb::Grant]>,
     places: BTreeMap<InodeId, Option<DirectoryQuotaInfo>>,
-    /// The files that earlier operations of a queue create. A queue stops at its first failure, so later
-    /// operations can rely on them.
+    /// The files that earlier operations in a write delegation's queue create. A queue stops at its first
+    /// failure, so later operations can rely on these files existing.
     made: BTreeMap<InodeId, Amount>,
-    /// The names that earlier operations change. The rows do not show what these names will point to. The
-    /// amount is known only if a queued operation published the file.
+    /// The names that earlier operations of the write change, for which the stored rows are out of date. The
+    /// value is the size of the new target, which is known only if a queued operation published it.
     touched: BTreeMap<(u64, Bytes), Option<Amount>>,
     unknown_places: BTreeSet<InodeId>,
     unknown_sizes: BTreeSet<InodeId>,
@@ -78,7 +80,7 @@ impl OpGrowth {
         self.charge.growth.extend(limited.filter(|(_, amount)| *amount != Amount::ZERO));
     }
 
-    /// Records that the operation will fail because this inode is missing, so it adds nothing.
+    /// Records that the operation will fail because this inode is missing, so it adds nothing to any quota.
     fn misses(&mut self, inode: InodeId) {
         self.assumed = Some(pb::Assumed { missing: inode.0, ..Default::default() });
     }
@@ -156,7 +158,8 @@ impl<'a> GrowthCalculator<'a> {
         }
     }
 
-    /// Returns one charge per operation. The charges are valid only if [`GrowthCalculator::lack`] reports nothing.
+    /// Returns one quota charge per operation. The charges are valid only if [`GrowthCalculator::lack`]
+    /// reports no missing information.
     pub fn charges(&mut self, ops: &mut [pb::ChosenOp]) -> Result<Vec<Charge>, TableError> {
         let mut charges = Vec::with_capacity(ops.len());
         for index in 0..ops.len() {
@@ -403,8 +406,8 @@ impl<'a> GrowthCalculator<'a> {
         Ok(())
     }
 
-    /// Returns the amount that the target of an entry in `directory` counts as. Returns `None` if the target
-    /// belongs to this shard and does not exist.
+    /// Returns the amount that the target of an entry in `directory` counts against a quota. Returns `None`
+    /// if the target belongs to this shard and does not exist.
     fn amount_of(&mut self, directory: u64, inode: InodeId) -> Result<Option<Amount>, TableError> {
         if let Some(&amount) = self.made.get(&inode) {
             return Ok(Some(amount));
@@ -419,7 +422,8 @@ impl<'a> GrowthCalculator<'a> {
         }
         let child: Option<pb::ChildRow> =
             schema::get(self.view, &schema::child_key(InodeId(directory), inode))?;
-        // The size of a link's target can change without its child row changing.
+        // Do not use the cached size for a hard link, because the linked file's size can change without the
+        // link's child row changing.
         let reported =
             child.filter(|child| child.version != 0 && !inode.is_link()).and_then(|child| child.totals);
         let known =

@@ -2,10 +2,10 @@
 //! write delegation holders.
 //!
 //! A holder acknowledges changes to programs before the shard has them, so those changes must not be refused
-//! (QU-4). It therefore gets a delegation under a quota only together with a reserve, which its queue draws
-//! on once the registry denies credit. From then on its lease is *ending*: it gets no more delegations, and
-//! the I/O shell fails its `AwaitChange`. Every holder reacts to that by no longer acknowledging changes,
-//! sending its queue and ending the lease.
+//! (QU-4). The holder therefore gets a delegation under a quota only together with a reserve, which its queue
+//! draws on once the registry denies credit. From then on the holder's lease is *ending*: it gets no more
+//! delegations, and the I/O shell fails its `AwaitChange`. Every holder reacts to that failure by no longer
+//! acknowledging changes, sending its queue and ending the lease.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,26 +14,27 @@ use eggs_proto::credit::{RESERVE, RESERVE_LIFETIME};
 use eggs_proto::pb::Amount;
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, pb};
 
-/// Minimum interval between requests for more spare credit. Only the first write that finds none within this
-/// time asks for more.
+/// Minimum interval between requests for more spare quota credit. Within one interval, only the first write
+/// that finds no spare credit asks for more.
 const REFILL_PAUSE: Duration = Duration::from_millis(100);
 /// When there are more spare credit entries or holders than this, expired credit and inactive holders are
 /// evicted.
 const REMEMBERED_MAX: usize = 4096;
-/// A lease with a reserve that was not renewed for this long has ended.
+/// A lease with reserved quota credit is considered ended if it was not renewed for this long.
 const SILENT_MAX: Duration = Duration::from_secs(60);
 
-/// The credit that one operation needs.
+/// The quota credit that one operation needs.
 #[derive(Debug, Clone, Default)]
 pub struct Charge {
     /// The amount that the operation adds under each quota. A quota may be listed several times.
     pub growth: Vec<(pb::Quota, Amount)>,
     pub is_of_upload: bool,
-    /// If nonzero, the lease from whose queue the operation comes, or for which it takes a write delegation.
+    /// If nonzero, the lease that queued the operation, or for which the operation acquires a write
+    /// delegation.
     pub lease: u64,
     /// Whether `lease` has a write delegation on the operation's directory.
     pub is_held: bool,
-    /// The quotas under which the operation takes a write delegation.
+    /// The quotas that cover the directory on which the operation acquires a write delegation.
     pub holds_under: Vec<pb::Quota>,
 }
 
@@ -55,8 +56,8 @@ impl ExpiringCredit {
     }
 }
 
-/// The registry's answers for one write. No other write can use this credit, so large writes are not starved
-/// by small ones.
+/// The quota credit and other registry answers that were fetched for one write. No other write can use this
+/// credit, so large writes are not starved by small ones.
 #[derive(Debug, Default)]
 pub struct Purse {
     credit: BTreeMap<u64, ExpiringCredit>,
@@ -90,11 +91,12 @@ struct HolderReserves {
 }
 
 impl HolderReserves {
-    /// Takes the growth of a queued operation from the reserves, if they cover all of it.
+    /// Charges a queued operation to the reserved quota credit, if the reserves cover all of its growth.
     fn draw(&mut self, charge: &Charge, now: Time) -> bool {
         let mut reserves = self.reserves.clone();
         for (quota, amount) in &charge.growth {
-            // Create a missing reserve. The delegation predates the quota or this leader.
+            // Create the credit reserve if it is missing, which happens if the write delegation predates the
+            // quota or this leader.
             if charge.is_held {
                 let credit = ExpiringCredit { left: RESERVE, until: now.saturating_add(RESERVE_LIFETIME) };
                 reserves.entry(quota.directory).or_insert((*quota, credit));
@@ -112,7 +114,7 @@ impl HolderReserves {
 /// The total credit that a write needs, keyed by quota directory.
 type CreditNeeds = BTreeMap<u64, pb::WantedCredit>;
 
-/// The credit that a host has. All times come from the hybrid clock.
+/// The quota credit that a host has. All times come from the hybrid clock.
 #[derive(Debug, Default)]
 pub struct Spender {
     spare: BTreeMap<u64, SpareCredit>,
@@ -120,10 +122,10 @@ pub struct Spender {
 }
 
 impl Spender {
-    /// Pays for the operations of a write that gets the instant `now`.
+    /// Spends quota credit on the operations of a write whose timestamp is `now`.
     ///
     /// # Errors
-    /// Returns the missing credit, and pays nothing. Request it from the registry, call
+    /// Returns the missing credit, and spends nothing. Request that credit from the registry, call
     /// [`Spender::answered`], and try again.
     pub fn spend(
         &mut self,
@@ -139,7 +141,8 @@ impl Spender {
                 verdicts.push(self.hold(charge, purse, now)?);
                 continue;
             }
-            // If each batch of an ending lease waited to be denied, its reserve would end before its queue.
+            // Let a lease that must end draw on its reserve immediately. If each batch first waited for the
+            // registry to deny credit, the reserve would expire before the queue was flushed.
             let may_draw = purse.was_denied || self.is_ending(charge.lease);
             if may_draw && charge.lease != 0 && !charge.growth.is_empty() {
                 let mut holder =
@@ -224,7 +227,8 @@ impl Spender {
     ) {
         let until = Time(answer.until);
         if wanted.iter().any(|wanted| wanted.lease != 0) {
-            // A write may take delegations under several quotas, and asks for each in turn.
+            // A write may acquire write delegations under several quotas, and requests a credit reserve for
+            // each in turn.
             purse.has_asked_for_reserves |= until <= now;
             return self.reserved(wanted, until, now);
         }
@@ -251,8 +255,8 @@ impl Spender {
         }
     }
 
-    /// Returns the reserves that must be extended before a lease is renewed. If there are any, call
-    /// [`Spender::extended`] afterwards.
+    /// Returns the reserves of quota credit that must be extended before a lease is renewed. If there are
+    /// any, call [`Spender::extended`] afterwards.
     pub fn renewing(&mut self, lease: u64, now: Time) -> Vec<pb::WantedCredit> {
         let Some(holder) = self.holders.get_mut(&lease) else { return Vec::new() };
         holder.seen_at = now;
@@ -265,7 +269,7 @@ impl Spender {
         self.reserved(wanted, Time(answer.until), now);
     }
 
-    /// Returns whether the holder of this lease must stop.
+    /// Returns whether the holder of this lease must flush its queue and end the lease.
     pub fn is_ending(&self, lease: u64) -> bool {
         self.holders.get(&lease).is_some_and(|holder| holder.is_ending)
     }
@@ -280,7 +284,8 @@ fn reserve(lease: u64, quota: pb::Quota) -> pb::WantedCredit {
     pb::WantedCredit { quota: Some(quota), lease, ..Default::default() }
 }
 
-/// Adds a charge to the needs of its write, unless the registry has said that the sum does not fit.
+/// Adds a charge to the quota credit that its write needs, unless the registry has reported that the sum
+/// would exceed a quota.
 fn add_unless_full(needs: &mut CreditNeeds, charge: &Charge, purse: &Purse) -> QuotaVerdict {
     let mut changed = CreditNeeds::new();
     for &(quota, more) in &charge.growth {

@@ -1,8 +1,9 @@
-//! The ways of a caller with grants: the roots of its areas, and their current and former ancestors (AR-3).
+//! The directories that lead to a caller's access areas (its ways): the roots of the areas, and their current
+//! and former ancestors (AR-3).
 //!
 //! Such a directory may have millions of names, and the position at which a page ends would leak one of them.
-//! A listing therefore looks up only the names that lead towards the areas, which it finds in the C rows of
-//! the directory's children.
+//! A listing therefore looks up only the names that lead towards the areas, which it finds in the directory's
+//! child (C) rows.
 
 use std::collections::BTreeSet;
 
@@ -17,12 +18,12 @@ use crate::list::list;
 use crate::read::page_limit;
 use crate::schema::{self, Key, ShardTable};
 
-/// Maximum number of dead entries that a historical listing searches for former names, which takes a few
-/// milliseconds. A walk has no such limit.
+/// Maximum number of deleted entries that a historical listing searches for former names, which takes a few
+/// milliseconds. A path walk has no such limit.
 const DEAD_ROWS_MAX: usize = 1 << 13;
 
-/// Returns whether a listing of the dead map looks for the directories that `publish` has replaced under one
-/// name.
+/// Returns whether a listing of deleted entries looks for the directories that `publish` has replaced under
+/// one name.
 pub(super) fn asks_for_predecessors(op: &pb::List) -> bool {
     op.newest_first && op.changes.is_none() && op.only.as_ref().is_some_and(|only| only.names.len() == 1)
 }
@@ -36,14 +37,15 @@ impl<'a, T: Table + ?Sized + 'a> ReadAccessFilter<'a, '_, T> {
         self.rights.reach.ways.binary_search(&inode).is_ok()
     }
 
-    /// Returns true if the inode is known here and is neither in the caller's areas nor on its ways.
+    /// Returns true if the inode is known here and is neither in the caller's access areas nor one of their
+    /// ancestors.
     pub(super) fn is_hidden(&self, inode: u64) -> Result<bool, TableError> {
         Ok(self.has_ways() && !self.is_on_way(inode) && self.is_foreign(inode)?)
     }
 
-    /// Returns whether the caller may see an entry of a foreign directory. Before `publish` replaced it, an
-    /// area's name pointed to a directory that may be missing from the ways. If that directory is on another
-    /// host, that host decides.
+    /// Returns whether the caller may see an entry of a directory outside its access areas. An area's name
+    /// may once have pointed to a directory that `publish` has since replaced, and the access token may not
+    /// list that directory. If that directory is on another host, that host decides.
     pub(super) fn leads_on(&self, directory: u64, name: &[u8], target: u64) -> Result<bool, TableError> {
         if self.is_on_way(target) {
             return Ok(true);
@@ -54,7 +56,7 @@ impl<'a, T: Table + ?Sized + 'a> ReadAccessFilter<'a, '_, T> {
         Ok(self.children(InodeId(directory))?.iter().any(|child| !child.dead && child.name == name))
     }
 
-    /// Returns the living and deleted children of a directory that are on the ways.
+    /// Returns the living and deleted children of a directory that lead to the caller's access areas.
     fn children(&self, directory: InodeId) -> Result<Vec<pb::ChildRow>, TableError> {
         let Some(view) = (self.views)(directory.shard()) else { return Ok(Vec::new()) };
         let row = |&child: &u64| schema::get(view, &schema::child_key(directory, InodeId(child))).transpose();
@@ -78,8 +80,8 @@ impl<'a, T: Table + ?Sized + 'a> ReadAccessFilter<'a, '_, T> {
         Ok(names)
     }
 
-    /// Returns the single requested name, if a directory on the ways once had it. A pass issued before a
-    /// `publish` does not include the directory that has the name now.
+    /// Returns the single requested name, if it once pointed to a directory that leads to the caller's access
+    /// areas. An access token issued before a `publish` does not list the directory that has the name now.
     fn former_name(&self, shard: ShardId, op: &pb::List) -> Result<Option<Bytes>, OpError> {
         let Some([name]) = op.only.as_ref().map(|only| &only.names[..]) else { return Ok(None) };
         let deaths = pb::List {
@@ -93,7 +95,8 @@ impl<'a, T: Table + ?Sized + 'a> ReadAccessFilter<'a, '_, T> {
         Ok(list(shard, self.view, &deaths)?.entries.iter().any(has_had_it).then(|| name.clone()))
     }
 
-    /// Lists the entries of a foreign directory that lead towards the caller's areas, now or at an instant.
+    /// For a directory outside the caller's access areas, lists the entries that lead towards those areas,
+    /// now or at a past instant.
     pub(super) fn list_way(&self, shard: ShardId, op: &pb::List) -> Result<pb::ListReply, OpError> {
         let directory = local_directory(shard, op.directory)?;
         let is_wanted = |name: &Bytes| {

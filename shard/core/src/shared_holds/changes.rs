@@ -1,9 +1,10 @@
 //! Determines the directories in which a command may change something that a read delegation (shared hold)
 //! covers (HO-10).
 //!
-//! A hold covers the living names of a directory, and the attributes of the inodes whose [home](super::home)
-//! is that directory. It does not cover dead entries, totals, spans, keys or locks, nor the purging of an
-//! inode without a living name. The janitor's routine work therefore recalls nothing.
+//! A delegation covers the living names of a directory, and the attributes of the inodes whose
+//! [home](super::home) is that directory. It does not cover deleted entries, totals, spans, keys or locks,
+//! nor the purging of an inode without a living name. The janitor's routine work therefore recalls no
+//! delegations.
 
 use std::collections::BTreeSet;
 
@@ -17,46 +18,49 @@ use crate::context::{check_name, local, local_directory};
 use crate::rights::Rights;
 use crate::schema;
 
-/// The things that a command may change, based on the state on which it is prepared.
+/// The directories and files that a command may change, based on the state on which it is prepared.
 #[derive(Debug, Default)]
 pub struct CommandChanges {
     /// The affected directories, all of which are on the command's shard.
     pub directories: BTreeSet<InodeId>,
-    /// The subset of `directories` that a lookup depends on: the homes of files, and `searched`.
+    /// The subset of `directories` that a lookup depends on: those in `searched`, and those whose read
+    /// delegations cover the changed files (their homes).
     pub(super) looked_at: BTreeSet<InodeId>,
     /// The directories in which a name was looked up.
     pub(super) searched: BTreeSet<InodeId>,
-    /// Set if the command changes a file that has no home yet, but may get one from an earlier command.
+    /// Set if the command changes a file that no directory's read delegation covers yet (it has no home),
+    /// although an earlier command may give the file such a directory.
     pub(super) has_homeless: bool,
-    /// The files that the command may change, or their anchors. Their links get no home until the command is
-    /// applied.
+    /// The files that the command may change, or their hidden directories (anchors). No read delegation
+    /// covers their hard links until the command is applied.
     pub(super) files: BTreeSet<InodeId>,
-    /// Set if the command changes a link that has a home, other than through its name. The writer then cannot
-    /// know which cached name to invalidate.
+    /// Set if the command changes a hard link that a read delegation covers, other than through the link's
+    /// name. The writer then cannot know which cached name to invalidate.
     pub(super) recalls_writer: bool,
 }
 
-/// One thing that an operation changes. Subjects on other shards are ignored.
+/// A directory, inode or name that an operation changes. Targets on other shards are ignored.
 #[derive(Debug, Clone, Copy)]
 enum ChangeTarget<'a> {
     /// The names or the attributes of a directory.
     Directory(u64),
-    /// The attributes of an inode, or its home.
+    /// The attributes of an inode, or the directory whose read delegation covers them (its home).
     Inode(u64),
     /// A directory, and the inode that a name in it leads to.
     Name(u64, &'a [u8]),
-    /// Like `Name`, but for a name that died at the given instant.
+    /// Like `Name`, but for a name that was deleted at the given instant.
     Death(u64, &'a [u8], u64),
-    /// A version that is being replaced. If it has an anchor, the new version goes there.
+    /// A file version that is being replaced. If the file has hard links, the new version goes to its hidden
+    /// directory (anchor).
     Version(u64),
     /// A link that gained or lost its name at the given instant.
     Mark(u64, u64),
-    /// A link, and the directory in which it is counted from now on.
+    /// A hard link, and the directory whose totals include it from now on.
     Count(u64, u64),
 }
 
-/// Finds what a command may change. An operation that refers to an inode outside the caller's areas is
-/// refused here already, so that it recalls nothing.
+/// Finds the directories and files that a command may change. An operation that refers to an inode outside
+/// the caller's access areas is refused here already, so that it recalls no read delegations.
 ///
 /// # Errors
 /// Fails if the state cannot be read.
@@ -114,8 +118,8 @@ fn names_foreign(
     Ok(false)
 }
 
-/// Collects the subjects of an operation. The match has no wildcard, so a new operation does not compile
-/// until it is listed here.
+/// Collects the directories, inodes and names that an operation changes. The match has no wildcard, so a new
+/// operation does not compile until it is listed here.
 fn subjects<'a>(op: &'a Op, found: &mut Vec<ChangeTarget<'a>>) {
     use ChangeTarget::{Count, Death, Directory, Inode, Mark, Name, Version};
     match op {
@@ -132,9 +136,11 @@ fn subjects<'a>(op: &'a Op, found: &mut Vec<ChangeTarget<'a>>) {
         | Op::SetSharing(pb::SetSharing { directory, .. })
         | Op::SetTiers(pb::SetTiers { directory, .. })
         | Op::SetSuccessor(pb::SetSuccessor { directory, .. })
-        // The holder of a write delegation acknowledges changes before the shard has them.
+        // Granting a write delegation counts as a change, because its holder acknowledges changes before the
+        // shard has them.
         | Op::TakeHold(pb::TakeHold { directory, .. })
-        // Counting gives old files a home.
+        // Counting entries records the directory in the rows of old files, which brings them under that
+        // directory's read delegations.
         | Op::CountEntries(pb::CountEntries { directory })
         | Op::DiscardDirectory(pb::DiscardDirectory { directory, .. })
         | Op::RemoveDirectory(pb::RemoveDirectory { directory, .. })
@@ -241,7 +247,8 @@ struct ChangeCollector<'a> {
     shard: ShardId,
     view: &'a dyn Table,
     changes: CommandChanges,
-    /// The reserved inodes that earlier operations create. Their homes are already among the directories.
+    /// The reserved inodes that earlier operations create. The directories whose read delegations cover them
+    /// are already in `directories`.
     made: BTreeSet<u64>,
 }
 
@@ -253,7 +260,8 @@ impl ChangeCollector<'_> {
             ChangeTarget::Name(id, name) => {
                 let Some(directory) = self.search(id, name) else { return Ok(()) };
                 let edge: Option<pb::EdgeRow> = schema::get(self.view, &schema::living_key(directory, name))?;
-                // Skip links: if the file has a link here and has a home, that home is this directory.
+                // Skip hard links. If the file has a link here, only this directory's read delegation can
+                // cover it.
                 edge.map(|edge| edge.target).filter(|&target| !InodeId(target).is_link())
             }
             ChangeTarget::Death(id, name, died_at) => {
@@ -263,7 +271,8 @@ impl ChangeCollector<'_> {
                 edge.map(|edge| edge.target)
             }
             ChangeTarget::Version(id) => return self.add_version(InodeId(id)),
-            // The collector repeats marks, which changes nothing.
+            // Ignore a link update that is already recorded. The garbage collector repeats such updates, and
+            // they change nothing.
             ChangeTarget::Mark(id, at) => {
                 homes::file_row(self.view, InodeId(id))?.filter(|row| row.changed_at < at).map(|_| id)
             }
@@ -272,7 +281,7 @@ impl ChangeCollector<'_> {
         target.map_or(Ok(()), |target| self.add_home(target))
     }
 
-    /// Adds a directory in which a name is looked up. `None`: the operation will be refused.
+    /// Adds a directory in which a name is looked up. Returns `None` if the operation will be refused.
     fn search(&mut self, id: u64, name: &[u8]) -> Option<InodeId> {
         check_name(name).ok()?;
         let directory = local_directory(self.shard, id).ok()?;
@@ -319,13 +328,14 @@ impl ChangeCollector<'_> {
         if let Some(row) = homes::file_row(self.view, version)?.filter(|row| row.anchor != 0) {
             return self.add_anchor(InodeId(row.anchor));
         }
-        // An earlier command may give the version an anchor.
+        // Record the version too, because an earlier in-flight command may move it into a hidden directory
+        // for hard links (anchor).
         self.changes.files.insert(version);
         Ok(())
     }
 
-    /// Adds the effects of counting a link in a directory. The janitor counts each new link in the directory
-    /// that it is already in, which recalls nothing.
+    /// Adds the changes caused by counting a hard link in a directory's totals. The janitor counts each new
+    /// link in the directory that it is already in, which recalls no read delegations.
     fn add_count(&mut self, link: InodeId, directory: InodeId) -> Result<(), TableError> {
         let Some(row) = homes::file_row(self.view, link)? else { return Ok(()) };
         self.changes.files.insert(InodeId(row.anchor));

@@ -1,7 +1,8 @@
 //! Tracks a shard's in-flight commands, which are proposed but not yet known to be applied.
 //!
-//! A command's marks never depend on the task that waits for it, because that task may be cancelled. They are
-//! cleared when a later command is applied, or when the leader has applied its whole log.
+//! Cleaning up after a command never depends on the task that waits for it, because that task may be
+//! cancelled. A command's entries are cleared when a later command is applied, or when the leader has applied
+//! its whole log.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -11,8 +12,8 @@ use super::changes::CommandChanges;
 
 /// Maximum number of in-flight commands tracked separately. Beyond this, the oldest ones are merged.
 const FLIGHTS_MAX: usize = 4096;
-/// Maximum number of directories that a command inherits from earlier ones. If there are more, it waits until
-/// those commands are applied.
+/// Maximum number of possibly changed directories that a command inherits from earlier in-flight commands. If
+/// there are more, the command waits until the earlier ones are applied.
 const INHERITED_MAX: usize = 4096;
 
 #[derive(Debug, Default)]
@@ -91,8 +92,9 @@ impl Flights {
         self.changing.contains_key(&directory) || self.searched.contains_key(&parent)
     }
 
-    /// Returns whether an in-flight command may change the file. Such a command has recalled only the home
-    /// that the file had when it was prepared, and the file may have had no home or no anchor then.
+    /// Returns whether an in-flight command may change the file. Such a command has recalled only the
+    /// delegations on the directory that covered the file (its home) when the command was prepared. The file
+    /// may have had no such directory, or no hard links, at that time.
     pub fn may_change_file(&self, file: InodeId) -> bool {
         self.files.contains_key(&file)
     }

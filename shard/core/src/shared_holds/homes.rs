@@ -5,7 +5,7 @@
 //!
 //! A file with hard links can change through names in any directory. A link therefore has a home only while
 //! it is the file's only name, as is the case after git links a new object and removes its first name.
-//! Versions in anchors have no home.
+//! Versions in a hard-linked file's hidden directory (anchor) have no home.
 
 use std::collections::BTreeSet;
 
@@ -15,20 +15,23 @@ use eggs_proto::{InodeId, ShardId, pb};
 
 use crate::schema::{self, Key, ShardTable};
 
-/// Maximum number of an anchor's links that are searched for its only name. Dead names also have links until
-/// they are purged.
+/// Maximum number of a hard-linked file's links that are searched for its only living name. Deleted names
+/// also have links until they are purged.
 const LINKS_MAX: usize = 8;
 
-/// Adds homes to a reply about the state that a shard had at one instant.
+/// Adds to a reply the directory whose read delegation covers each inode (its home). The reply describes a
+/// shard's state at one instant.
 #[derive(Debug)]
 pub struct Homes {
     pub(super) shard: ShardId,
-    /// The anchors and versions that may be changed by writes that were in flight at that instant.
+    /// The file versions and hidden directories of hard-linked files (anchors) that writes in flight at the
+    /// instant of the read may change.
     pub(super) changing: BTreeSet<InodeId>,
 }
 
 impl Homes {
-    /// Sets the homes of this shard's inodes in `reply`.
+    /// For each of this shard's inodes in `reply`, sets the directory whose read delegation covers it (its
+    /// home).
     ///
     /// # Errors
     /// Fails if the state cannot be read.
@@ -52,7 +55,7 @@ pub(super) fn set(
     Ok(())
 }
 
-/// Returns the home of an inode on the view's shard.
+/// Returns the directory whose read delegation covers an inode on the view's shard (the inode's home).
 ///
 /// # Errors
 /// Fails if the state cannot be read.
@@ -72,7 +75,7 @@ pub(super) fn file_row(view: &dyn Table, file: InodeId) -> Result<Option<pb::Fil
     schema::get(view, &schema::file_key(file))
 }
 
-/// Returns the directory in which a file is counted, if that is on the file's own shard.
+/// Returns the directory whose totals include a file, if that directory is on the file's own shard.
 pub(super) fn counted_in(file: InodeId, row: &pb::FileRow) -> Option<InodeId> {
     let home = InodeId(row.counted_in);
     (home.is_directory() && home.shard() == file.shard() && !home.is_anchor()).then_some(home)

@@ -8,10 +8,11 @@ use eggs_proto::{InodeId, ShardError, ShardId, pb};
 
 use super::Wake;
 
-/// After a reader has delayed a write, no hold on the directory is granted for this many times the delay
-/// (HO-12).
+/// After a reader has delayed a write, no read delegation on the directory is granted for this many times the
+/// delay (HO-12).
 const PAUSE_FACTOR: u32 = 60;
-/// Maximum number of paused directories per shard. Beyond this, the whole shard is paused.
+/// Maximum number of directories per shard for which granting read delegations is paused. Beyond this,
+/// granting is paused for the whole shard.
 const PAUSES_MAX: usize = 16_384;
 
 #[derive(Debug)]
@@ -19,13 +20,13 @@ pub(super) struct ShardReaders {
     shard: ShardId,
     session: u64,
     readers: BTreeMap<u64, ReaderLeaseState>,
-    /// The holds, keyed by directory and lease so that a write examines only the readers of its own
-    /// directories.
+    /// The read delegations, keyed by directory and lease so that a write examines only the readers of its
+    /// own directories.
     holds: BTreeMap<(InodeId, u64), ReadDelegation>,
     /// The total size of `held` and `recalled` across all readers.
     hold_count: usize,
-    /// Leases of earlier leaders whose readers have not acknowledged the session. They may hold any
-    /// directory.
+    /// Leases from earlier leaders whose readers have not acknowledged this leader's session. These readers
+    /// may have a read delegation on any directory.
     inherited: BTreeSet<u64>,
     /// The time by which all leases renewed by earlier leaders have expired (HO-11).
     inherited_until: Duration,
@@ -36,9 +37,9 @@ pub(super) struct ShardReaders {
 struct ReaderLeaseState {
     token: u64,
     user: u64,
-    /// The reader does not trust its holds after this time, unless it gets another reply.
+    /// The reader does not trust its read delegations after this time, unless it gets another reply.
     until: Duration,
-    /// Set if the end of the lease may already be in the log.
+    /// Set if the command that ends the lease may already be in the log.
     is_ending: bool,
     held: BTreeSet<InodeId>,
     /// Unacknowledged recalls, with their sequence numbers.
@@ -48,14 +49,14 @@ struct ReaderLeaseState {
 
 #[derive(Debug, Default, Clone, Copy)]
 struct ReadDelegation {
-    /// Set at the recall, to the reader's `until` at that moment. Every later reply includes the recall, so
-    /// no renewal extends this time.
+    /// When a recalled delegation expires: the reader's `until` at the time of the recall. Every later reply
+    /// includes the recall, so no renewal extends this time.
     ends_at: Option<Duration>,
-    /// When a write began waiting for this hold.
+    /// When a write began waiting for this delegation to be returned.
     awaited_since: Option<Duration>,
 }
 
-/// The times until which no holds on directories are granted.
+/// The times until which no read delegations are granted, per directory and for the whole shard.
 #[derive(Debug, Default)]
 struct Pauses {
     until: BTreeMap<InodeId, Duration>,
@@ -86,7 +87,8 @@ impl Pauses {
         *until = (*until).max(now + pause);
     }
 
-    /// Pauses a directory after a hold has ended, if a write had to wait for that hold.
+    /// Pauses granting read delegations on a directory after one has ended, if a write had to wait for that
+    /// delegation.
     fn after(&mut self, directory: InodeId, hold: ReadDelegation, now: Duration) {
         if let Some((since, ends_at)) = hold.awaited_since.zip(hold.ends_at) {
             let delay = now.min(ends_at).saturating_sub(since);
@@ -142,7 +144,7 @@ impl ShardReaders {
         });
     }
 
-    /// Adds a lease that this leader has found in the rows.
+    /// Adds a lease that was acquired under an earlier leader and found in the stored rows.
     pub fn inherit(&mut self, reader: pb::Reader, user: u64, now: Duration) {
         self.begin(reader, user, now);
         self.inherited.insert(reader.lease);
@@ -163,7 +165,7 @@ impl ShardReaders {
         self.readers.get(&reader.lease).filter(|known| known.token == reader.token && !known.is_ending)
     }
 
-    /// Returns whether a reader is eligible for holds at all.
+    /// Returns whether a reader is eligible for any read delegations.
     pub fn may_ask(&self, reader: pb::Reader, user: u64) -> bool {
         self.authenticated(reader).is_some_and(|known| known.user == user)
             && !self.inherited.contains(&reader.lease)
@@ -173,8 +175,8 @@ impl ShardReaders {
         self.readers.get(&lease).is_some_and(|reader| reader.held.contains(&directory))
     }
 
-    /// Returns whether a reader may get a hold on the directory. It may not while a recall of the directory
-    /// is unacknowledged, because the acknowledgement would end the new hold.
+    /// Returns whether a reader may get a read delegation on the directory. It may not while a recall of the
+    /// directory is unacknowledged, because the acknowledgement would end the new delegation.
     pub fn may_hold(&self, lease: u64, directory: InodeId, now: Duration) -> bool {
         let Some(reader) = self.readers.get(&lease) else { return false };
         let has_room = reader.held.len() + reader.recalled.len() < READER_HOLDS_MAX;
@@ -210,7 +212,7 @@ impl ShardReaders {
         let dropped: Vec<InodeId> = acknowledged.map(|(directory, _)| directory).collect();
         for directory in op.unwanted.iter().take(READER_HOLDS_MAX).copied().map(InodeId) {
             if let Some(hold) = self.holds.get_mut(&(directory, lease)) {
-                // A hold that is being acknowledged now already has its end time.
+                // A delegation whose recall is being acknowledged now already has its expiry time.
                 hold.ends_at.get_or_insert_with(|| reader.recall(directory));
             }
         }
@@ -228,8 +230,8 @@ impl ShardReaders {
         Ok(pb::AwaitRecallReply { session: self.session, latest: reader.latest_recall, recalled })
     }
 
-    /// Recalls `directories` from all readers but `writer`. Returns when the last of those holds runs out, if
-    /// any is still in force.
+    /// Recalls the read delegations on `directories` from all readers but `writer`. Returns when the last of
+    /// those delegations expires, if any is still in force.
     pub fn recall(
         &mut self,
         directories: &BTreeSet<InodeId>,
@@ -263,21 +265,22 @@ impl ShardReaders {
                 hold.awaited_since.get_or_insert(now);
                 until = until.max(Some(ends_at));
             }
-            // Keep the recall with the reader, which may come back.
+            // Remove the expired delegations, but leave their recalls in each reader's state, because the
+            // reader may reconnect.
             for hold in lapsed.into_iter().filter_map(|lease| self.holds.remove(&(directory, lease))) {
                 self.pauses.after(directory, hold, now);
             }
         }
-        // Pause even the directories that no reader holds yet. Otherwise the write could run into new holds
-        // on every retry.
+        // Pause granting even on the directories that are not delegated yet. Otherwise the write could run
+        // into new read delegations on every retry.
         if is_new {
             directories.iter().for_each(|&directory| self.pauses.extend(directory, HOLD_PAUSE, now));
         }
         until
     }
 
-    /// Removes a hold that a reader has dropped. Writers are woken only when the last hold that they wait for
-    /// is gone.
+    /// Removes a read delegation that a reader has dropped. Writers are woken only when the last delegation
+    /// that they wait for is gone.
     fn release(&mut self, lease: u64, directory: InodeId, now: Duration, wakes: &mut Vec<Wake>) {
         self.hold_count -= 1;
         let Some(hold) = self.holds.remove(&(directory, lease)) else { return };
@@ -289,8 +292,8 @@ impl ShardReaders {
         }
     }
 
-    /// Removes a lease from the inherited set. Wakes writers when at most one is left, because that one may
-    /// be a writer's own, which it does not wait for.
+    /// Removes a lease from the set inherited from earlier leaders. Wakes writers when at most one such lease
+    /// is left, because a writer does not wait for its own lease.
     fn release_inherited(&mut self, lease: u64, wakes: &mut Vec<Wake>) {
         if self.inherited.remove(&lease) && self.inherited.len() <= 1 {
             wakes.push(Wake::Writers(self.shard));

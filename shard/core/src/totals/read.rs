@@ -53,8 +53,8 @@ pub(crate) fn of_directory(inode: InodeId, row: &pb::DirectoryRow, tally: &pb::T
     }
 }
 
-/// Returns the totals of a link. Every link has the size of the current version. The anchor's history is
-/// counted only once, with its first link.
+/// Returns the totals of a hard link. Every link has the size of the file's current version. The file's old
+/// versions are counted only once, with its first link.
 fn of_link(view: &dyn Table, link: InodeId, anchor: InodeId) -> Result<Totals, TableError> {
     let size = read::attributes(view, link, Time::ZERO)?.map_or(0, |version| version.size);
     let living = Totals::of(link, size);
@@ -112,8 +112,8 @@ pub(crate) fn list_children(
     Ok(reply)
 }
 
-/// Lists the H rows of the requested shards that `views` has. `is_idle` returns whether a shard has applied
-/// everything that was proposed.
+/// Lists the inodes whose totals may not have reached the root (the H rows), for the requested shards that
+/// `views` provides. `is_idle` returns whether a shard has applied everything that was proposed.
 ///
 /// # Errors
 /// Fails if the state cannot be read.
@@ -159,8 +159,8 @@ pub fn list_unpropagated<'a, T: Table + ?Sized + 'a>(
     Ok(reply)
 }
 
-/// Returns the root's report if it has not been counted yet. Counting begins at the root, which predates
-/// every level.
+/// Returns the root directory's totals report if its entries have not been counted yet. Counting begins at
+/// the root, which is created before the shard reaches any feature level.
 fn uncounted_root(view: &dyn Table) -> Result<Option<TotalsReport>, TableError> {
     let row: Option<pb::DirectoryRow> = schema::get(view, &schema::directory_key(InodeId::ROOT))?;
     let is_due = read_meta(view)?.level >= LEVEL_TOTALS && row.is_some_and(|row| row.tally.is_none());

@@ -15,16 +15,16 @@ use crate::machine::RequestAbort;
 use crate::schema;
 use crate::validate::PROBLEM_BYTES_MAX;
 
-/// Maximum number of janitors remembered as knowing the settings. Beyond this, all of them are notified
-/// again.
+/// Maximum number of janitors remembered as having been notified of the backup settings. Beyond this, all
+/// janitors are notified again.
 const NOTIFIED_MAX: usize = 4096;
 
 /// The leader's in-memory view of backup progress.
 #[derive(Debug, Default)]
 pub(crate) struct BackupWatch {
-    /// Boot id of the chosen janitor.
+    /// Boot id of the active (chosen) janitor.
     boot: u64,
-    /// The latest backup instant that the chosen janitor has reported for any disk.
+    /// The latest backup instant that the active janitor has reported for any disk.
     newest: Time,
     /// When `newest` last advanced, or when this janitor was first able to make backups, on the registry's
     /// clock.
@@ -32,7 +32,7 @@ pub(crate) struct BackupWatch {
     settings: pb::BackupSettings,
     /// The janitors that have been notified of `settings`.
     notified: BTreeSet<u64>,
-    /// The number of backups that janitors had requested when the chosen janitor was last notified.
+    /// The number of backups that janitors had requested when the active janitor was last notified.
     wanted: u64,
 }
 
@@ -55,7 +55,7 @@ pub(crate) fn shown(report: &pb::BackupReport, silent: Duration) -> pb::BackupRe
 }
 
 impl Health {
-    /// Records a heartbeat from the chosen janitor.
+    /// Records the backup progress in a heartbeat from the active janitor.
     pub(crate) fn note_backups(
         &mut self,
         view: &dyn Table,
@@ -74,8 +74,9 @@ impl Health {
         Ok(())
     }
 
-    /// Notifies each janitor once of new settings, and the chosen janitor of backups that others have
-    /// requested. This uses the heartbeat reply, which arrives sooner than the next map.
+    /// Notifies each janitor once of new backup settings, and the active janitor of backups that other
+    /// janitors have requested. This uses the heartbeat reply, which arrives sooner than the next cluster
+    /// map.
     pub(crate) fn announce_backups(
         &mut self,
         view: &dyn Table,
@@ -99,7 +100,7 @@ impl Health {
         Ok(step)
     }
 
-    /// Adds the settings to a map, and completes the janitor's report in it.
+    /// Adds the backup settings to a cluster map, and completes the janitor's backup report in that map.
     pub(crate) fn add_backups(
         &self,
         view: &dyn Table,
@@ -112,13 +113,14 @@ impl Health {
             Some(pb::BackupSettings { skipped_blocks: Vec::new(), ..schema::backup_settings(view)? });
         let Some(janitor) = &mut map.janitor else { return Ok(()) };
         let stalled = Time(map.now).since(self.backups.advanced_at);
-        // An older janitor makes no backups, and the cluster level does not stop it from running.
+        // Create an empty report if there is none, so that the backups show as late. An older janitor makes
+        // no backups, and the cluster's feature level does not stop it from running.
         if stalled >= LATE_AFTER {
             janitor.backups.get_or_insert_default();
         }
         if let Some(report) = &mut janitor.backups {
             report.stalled_ns = u64::try_from(stalled.as_nanos()).unwrap_or(u64::MAX);
-            // The janitor's shell has not set the time.
+            // Use the cluster map's time if the janitor did not timestamp its report.
             if report.now == 0 {
                 report.now = map.now;
             }

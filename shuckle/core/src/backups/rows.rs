@@ -17,8 +17,8 @@ use crate::schema::{self, RowKind, decode};
 
 /// Target size of a page. The row that reaches this size is the last one in the page.
 const PAGE_BYTES: usize = 1 << 20;
-/// Maximum number of store addresses in a backup. A restore asks each of them whether the old cluster is
-/// still running.
+/// Maximum number of metadata daemon addresses in a backup. A restore asks each of them whether the old
+/// cluster is still running.
 const ADDRESSES_MAX: usize = 256;
 
 /// A row as it is stored in a backup.
@@ -131,7 +131,8 @@ fn digest(table: &dyn Table, kinds: &[(RowKind, BackupRowFilter)]) -> Result<Byt
                     hasher.update(&(part.len() as u64).to_le_bytes()).update(part);
                 }
             }
-            // The audit log changes only in its newest entries, which are its first rows.
+            // Hash only the first rows of the audit log. They are its newest entries, and older entries do
+            // not change.
             rows += 1;
             Ok(!is_audit || rows < MERGED_WITHIN)
         })?;
@@ -143,8 +144,9 @@ fn whole(value: &Bytes) -> Result<Option<BackupRow>, TableError> {
     Ok(Some(BackupRow::whole(value.clone())))
 }
 
-/// Drops the list of removed users, because a restore invalidates all passes. Also drops the fingerprints and
-/// leader epochs, because the restored cluster has different data directories and leaders.
+/// Converts the meta row for a backup. Drops the list of removed users, because a restore invalidates all
+/// access tokens. Also drops the data directory fingerprints and leader epochs, because the restored cluster
+/// has different data directories and leaders.
 fn meta(value: &Bytes) -> Result<Option<BackupRow>, TableError> {
     let row = pb::RegistryMetaRow {
         removed: Vec::new(),
@@ -156,7 +158,8 @@ fn meta(value: &Bytes) -> Result<Option<BackupRow>, TableError> {
     Ok(Some(BackupRow::of(&row, &lasting)))
 }
 
-/// Leaves the last-use time out of the digest, because any running program keeps updating it.
+/// Converts a user row for a backup. Leaves the last-use time out of the digest, because any running program
+/// keeps updating it.
 fn user(value: &Bytes) -> Result<Option<BackupRow>, TableError> {
     let row: pb::UserRow = decode(value, "user row")?;
     Ok(Some(BackupRow::of(&row, &pb::UserRow { used_at: 0, ..row.clone() })))
@@ -181,7 +184,8 @@ fn settings(value: &Bytes) -> Result<Option<BackupRow>, TableError> {
         has_rival_blocks,
         ..Default::default()
     };
-    // The first request for a backup creates the row, which must not count as a change.
+    // Omit a row with only default settings. The first request for a backup creates such a row, which must
+    // not count as a change.
     Ok((row != pb::BackupSettings::default()).then(|| BackupRow::of(&row, &row)))
 }
 
@@ -207,8 +211,9 @@ fn pin(value: &Bytes) -> Result<Option<BackupRow>, TableError> {
     Ok((!pin.is_of_export()).then(|| BackupRow::whole(value.clone())))
 }
 
-/// Drops the export's owner and progress. Two facts are kept because they protect its bucket: that it belongs
-/// to another cluster, and that it has been complete before.
+/// Converts an export row for a backup, dropping its owner and progress. Two facts are kept because they
+/// protect the export's bucket: whether the bucket belongs to another cluster, and whether the export has
+/// been complete before.
 fn export(value: &Bytes) -> Result<Option<BackupRow>, TableError> {
     let stored: pb::Export = decode(value, "export row")?;
     let is_foreign = stored.outcome() == pb::ExportOutcome::Foreign;
@@ -221,8 +226,8 @@ fn export(value: &Bytes) -> Result<Option<BackupRow>, TableError> {
     Ok(Some(BackupRow::of(&row, &lasting)))
 }
 
-/// Drops the progress of an unfinished job so that it restarts, because the progress may be newer than the
-/// cut.
+/// Converts a job row for a backup. Drops the progress of an unfinished job so that the job restarts, because
+/// the progress may be newer than the backup of the shards.
 fn job(value: &Bytes) -> Result<Option<BackupRow>, TableError> {
     let mut job: pb::Job = decode(value, "job row")?;
     if !is_done(&job) {
@@ -231,8 +236,8 @@ fn job(value: &Bytes) -> Result<Option<BackupRow>, TableError> {
     Ok(Some(BackupRow::of(&job, &job)))
 }
 
-/// Keeps only running handovers, which the janitor will finish. A waiting handover has changed nothing yet,
-/// and the result of a finished one will not be read.
+/// Backs up only running tree replacements (handovers), which the janitor will finish. A waiting handover has
+/// changed nothing yet, and the result of a finished one will not be read.
 fn handover(value: &Bytes) -> Result<Option<BackupRow>, TableError> {
     let handover: pb::Handover = decode(value, "handover row")?;
     let is_running = handover.state() == pb::HandoverState::HandoverRunning;

@@ -1,5 +1,5 @@
-//! Admin requests about backups: using a bucket as a backup location, requesting a backup now, and holding
-//! backups for a drill and recording its result.
+//! Admin requests about backups: using a bucket as a backup location, requesting a backup now, retaining
+//! backups during a trial restore (drill), and recording that drill's result.
 
 use std::time::Duration;
 
@@ -115,7 +115,8 @@ pub(crate) fn gives_up_backups(view: &dyn Table, op: &pb::ChangeBackups) -> Resu
     let known = schema::backup_settings(view)?.bucket;
     Ok(match &op.change {
         Some(Change::AddBucket(new)) => known.is_some_and(|known| new.keep_ns < known.keep_ns),
-        // A cut that is later than every backup would let the review discard all backups.
+        // Reporting a newer backup whose instant is later than every real backup would let the admin's review
+        // of a restore discard all backups.
         Some(Change::NoteNewer(_) | Change::DiscardNewer(_)) => true,
         change => matches!(change, Some(Change::RemoveBucket(_))),
     })
@@ -146,8 +147,8 @@ pub(crate) fn end_review(tx: &mut Tx<'_>, level: u32) -> Result<(), TableError> 
     Ok(())
 }
 
-/// Carries an earlier review over the switch to level 5, so that old backups still in a bucket do not require
-/// a second review of the restore.
+/// Preserves an admin's earlier review of a restore when the cluster switches to feature level 5, so that old
+/// backups still in a bucket do not require a second review.
 pub(crate) fn keep_review(tx: &mut Tx<'_>, now: Time) -> Result<(), TableError> {
     let settings = schema::backup_settings(tx)?;
     if settings.restores > 0 && settings.unreviewed.is_none() && settings.superseded_until == 0 {

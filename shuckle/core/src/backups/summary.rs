@@ -22,15 +22,15 @@ pub struct BackupSummary {
     /// no age is known.
     pub is_reported: bool,
     /// Time since any disk last received a backup, counted from no earlier than the start of the janitor or
-    /// the leader.
+    /// of the registry's leader.
     pub stalled: Duration,
-    /// The result of [`backups::are_overdue`].
+    /// Whether backups are overdue, according to [`backups::are_overdue`].
     pub is_overdue: bool,
     /// Number of disks that hold backup files, whether or not they are still backup locations.
     pub disks_with_files: u64,
-    /// The most recent drill.
+    /// The most recent trial restore (drill).
     pub drill: Option<Drill>,
-    /// The cluster was restored, and no admin has resumed collection yet.
+    /// Set if the cluster was restored and no admin has resumed garbage collection yet.
     pub unreviewed: Option<pb::UnreviewedRestore>,
 }
 
@@ -39,14 +39,15 @@ pub struct BackupSummary {
 #[non_exhaustive]
 pub struct BackupLocationStatus {
     pub id: BlockServiceId,
-    /// Empty for the bucket.
+    /// The disk's host, or empty for the bucket.
     pub host: String,
     pub path: String,
     pub is_bucket: bool,
     pub is_encrypted: bool,
     /// The device number, as in [`pb::BlockServiceInfo`].
     pub device: u64,
-    /// This field and the next four are the same as in [`pb::BackupPlace`].
+    /// The instant that the newest backup captures. This field and the next four are the same as in
+    /// [`pb::BackupPlace`].
     pub cut: Time,
     pub complete_at: Time,
     pub oldest_cut: Time,
@@ -57,7 +58,7 @@ pub struct BackupLocationStatus {
     pub age: Option<Duration>,
     /// Like `age`, but for file contents. Only set for the bucket.
     pub contents_age: Option<Duration>,
-    /// How long a cut is kept. Only set for the bucket.
+    /// How long each backup is retained. Only set for the bucket.
     pub keep: Option<Duration>,
     /// How long the janitor has been writing backups to this location.
     pub tried_for: Duration,
@@ -74,13 +75,13 @@ pub struct Drill {
     /// The location as formatted by [`BackupLocationStatus::name`], or the id of a disk that was forgotten.
     pub place: String,
     pub cut: Time,
-    /// Why the drill failed. Empty if it passed.
+    /// Why the trial restore failed. Empty if it passed.
     pub problem: String,
 }
 
 impl BackupSummary {
-    /// Summarizes the backups in `map`. Returns `None` if the cluster's level does not support backups, or if
-    /// the map was filtered for a user who has only grants.
+    /// Summarizes the backups in `map`. Returns `None` if the cluster's feature level does not support
+    /// backups, or if the map was filtered for a user who has only grants.
     pub fn of(map: &pb::ClusterMapReply) -> Option<BackupSummary> {
         let settings = map.backup_settings.as_ref()?;
         let report = backups::report(map);
@@ -150,7 +151,8 @@ impl BackupSummary {
 }
 
 impl BackupLocationStatus {
-    /// Returns `None` if the disk was forgotten, or the bucket was removed, after the report was made.
+    /// Builds the status of a backup location from the janitor's report. Returns `None` if the disk was
+    /// forgotten, or the bucket was removed, after the report was made.
     fn of(map: &pb::ClusterMapReply, reported: pb::BackupPlace, now: Time) -> Option<BackupLocationStatus> {
         let info = map.block_services.iter().find(|info| info.id == reported.block_service)?;
         let is_bucket = flags::is_bucket(info.flags);
@@ -162,7 +164,7 @@ impl BackupLocationStatus {
         let complete_at = Time(reported.complete_at);
         let age = (!cut.is_unset()).then(|| now.since(reported.has_all_until()));
         // `complete_at` does not advance while no file changes. In that case the janitor reports the bucket
-        // as current at a time after its cut.
+        // as current at a time after its newest backup (`cut`).
         let is_idle = reported.problem.is_empty() && reported.current_at > reported.cut;
         let contents_at = if is_idle { Time(reported.current_at) } else { complete_at };
         let mut place = BackupLocationStatus {
@@ -193,7 +195,8 @@ impl BackupLocationStatus {
             (false, ..) => LATE_AFTER,
             (true, false, _) => FAILING_BUCKET_LATE_AFTER,
             (true, true, Some(_)) => OVERDUE_AFTER,
-            // The first copy of all contents may take days.
+            // Never count the first copy of all file contents to the bucket as late, because it may take
+            // days.
             (true, true, None) => Duration::MAX,
         }
     }

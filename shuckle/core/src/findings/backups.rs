@@ -31,7 +31,7 @@ fn words(time: Duration) -> String {
     duration(time.as_secs())
 }
 
-/// Returns the title, followed by the first problem among these backup locations.
+/// Returns `title`, followed by the first problem among these backup locations.
 fn with_problem<'a>(title: &str, mut places: impl Iterator<Item = &'a BackupLocationStatus>) -> String {
     match places.find(|place| !place.problem.is_empty()) {
         Some(place) => format!("{title}: {}", place.problem),

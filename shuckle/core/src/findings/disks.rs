@@ -16,7 +16,8 @@ use crate::{Capacity, Kind, State};
 /// disk.
 const REPLACED_DISKS_MIN: usize = 2;
 
-/// Local addresses most likely mean `eggsctl up`, but the daemons can listen there, too.
+/// Advice for disks with loopback addresses. These most likely belong to `eggsctl up`, but separately started
+/// daemons can listen on loopback too.
 const RESTART_LOCAL: &str = "restart `eggsctl up` (or eggs-blockd, if you run that)";
 const USED_AGAIN: &str = "they will be used again automatically";
 

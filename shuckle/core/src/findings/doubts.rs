@@ -1,5 +1,5 @@
-//! Findings about a cluster in [doubt](eggs_rules::doubt). Each describes what was observed, and gives the
-//! command that resolves it.
+//! Findings about a suspected clock jump or restore (a [doubt](eggs_rules::doubt)). Each describes what was
+//! observed, and gives the command that resolves it.
 
 use std::collections::BTreeMap;
 
@@ -59,8 +59,8 @@ fn of(map: &pb::ClusterMapReply, doubt: Doubt) -> Option<Finding> {
     let command = doubt.command();
     let settling = period(SETTLING.as_secs());
     let finding = match doubt {
-        // A store cannot distinguish such a clock jump from a long power-off, unless a time service confirms
-        // its clock.
+        // A daemon cannot distinguish a large forward clock jump from a long power-off, unless a time service
+        // confirms its clock.
         Doubt::ClockJump(seconds) if !is_plausible(seconds) && is_possible_gap(seconds) => {
             let advice = format!(
                 "if the clocks are right, run `{command}` now. {AGES}. If they are wrong, correct them. With a time service \

@@ -30,8 +30,9 @@ pub(super) fn find(map: &pb::ClusterMapReply) -> Vec<Finding> {
 fn low_parity(map: &pb::ClusterMapReply, hardware: &Hardware) -> Option<Finding> {
     let lacks_disks =
         map.block_services.iter().any(|info| flags::is_intended(info.flags) && !flags::readable(info.flags));
-    // Skip spans that lack only a failure domain and are reported elsewhere: as `Exposed` if they can be
-    // spread, or by the host's finding while the host is offline.
+    // Skip spans that have enough parity but would not survive the loss of a failure domain, if they are
+    // reported elsewhere: as `Exposed` if they can be spread, or by the host's finding while a host is
+    // offline.
     let is_reported_elsewhere = |shape: &pb::Shape| {
         let is_away = !hardware.protection(DiskPool::of_shape(shape), 0).survives_domain && lacks_disks;
         shape.spare_drives() >= hardware.goal(DiskPool::of_shape(shape)).parity
@@ -61,8 +62,8 @@ fn can_improve(shape: &pb::Shape, hardware: &Hardware) -> bool {
     hardware.stronger(shape, shape.nominal_size(), 0).is_some()
 }
 
-/// Reports exact layouts that would not survive the loss of one drive or host, although a fitted layout
-/// would.
+/// Reports fixed (exact) layouts that would not survive the loss of one drive or host, although an
+/// automatically chosen layout would.
 fn too_wide(map: &pb::ClusterMapReply, hardware: &Hardware) -> Option<Finding> {
     let is_fragile = |shape: &pb::Shape| {
         let now = hardware.protection(DiskPool::of_shape(shape), 0);
@@ -93,8 +94,8 @@ fn shortfall(lower: FaultTolerance, higher: FaultTolerance) -> String {
     }
 }
 
-/// Reports written-off disks if the remaining disks are too few for the target. Disks that are only down have
-/// their own finding.
+/// Reports written-off disks if the remaining disks are too few for the redundancy target. Disks that are
+/// only down have their own finding.
 fn written_off(map: &pb::ClusterMapReply, hardware: &Hardware) -> Option<Finding> {
     let gone = map.block_services.iter().filter(|info| flags::is_written_off(info.flags)).collect::<Vec<_>>();
     let pool = hardware.default_pool();
@@ -114,8 +115,8 @@ fn written_off(map: &pb::ClusterMapReply, hardware: &Hardware) -> Option<Finding
     Some(finding.with_title(disks::title(&gone, "written off, but needed")))
 }
 
-/// Reports disks closed by 0.5.0, which permanently closed disks that had been offline and lowered the
-/// redundancy to what the remaining disks allowed.
+/// Reports disks that 0.5.0 took out of use (closed). That release permanently closed disks that had been
+/// offline, and lowered the redundancy to what the remaining disks allowed.
 fn closed_before_upgrade(map: &pb::ClusterMapReply, hardware: &Hardware) -> Option<Finding> {
     let closed = map.block_services.iter().filter(|info| info.was_closed_before_upgrade).collect::<Vec<_>>();
     if closed.is_empty() {

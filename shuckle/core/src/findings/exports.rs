@@ -1,4 +1,4 @@
-//! Findings about exports. An export degrades the cluster only if it sends nothing.
+//! Findings about exports. An export degrades the cluster's health only if it sends no data at all.
 
 use eggs_proto::InodeId;
 use eggs_proto::pb::{self, ExportOutcome};

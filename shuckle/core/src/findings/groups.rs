@@ -12,7 +12,7 @@ use super::{Finding, NAMED_MAX, Severity, names};
 use crate::backups::{BackupLocationStatus, BackupSummary};
 use crate::{Kind, State, View, awaits_leader, groups_of};
 
-/// A slow transaction degrades the cluster after this time.
+/// A transaction that has been running for this long marks the cluster as degraded.
 const STUCK_AFTER: Duration = Duration::from_secs(30);
 
 /// Advice for when most replicas of a group are down.
@@ -198,7 +198,7 @@ fn single_replica(map: &pb::ClusterMapReply) -> Option<Finding> {
     Some(Finding::new(Kind::SingleReplica, Severity::Note, text, advice).with_title(title))
 }
 
-/// Reports the oldest slow transaction. Its step says what it is waiting for.
+/// Reports the oldest slow transaction. Its current step shows what it is waiting for.
 pub(super) fn slow_transaction(map: &pb::ClusterMapReply) -> Option<Finding> {
     let age = |info: &pb::TransactionInfo| Time(map.now).since(Time(info.started_at));
     let oldest = map.slow_transactions.iter().min_by_key(|info| info.started_at)?;

@@ -39,7 +39,7 @@ pub(super) fn find(view: &View<'_>, hosts: &[HostSummary]) -> Vec<Finding> {
 }
 
 fn store_problem(info: &pb::StoreInfo) -> Option<Finding> {
-    // A wrong clock is reported once for the host.
+    // Skip a problem caused by a wrong clock, which is reported once for the whole host.
     if !info.alive || info.problem.is_empty() || clock_off(info.clock_offset) {
         return None;
     }
@@ -100,7 +100,7 @@ fn has_lost_votes(map: &pb::ClusterMapReply, stores: &[&pb::StoreInfo]) -> bool 
 fn clock_ahead(map: &pb::ClusterMapReply) -> Option<Finding> {
     let alive = map.stores.iter().filter(|info| info.alive);
     let lead = Duration::from_nanos(alive.map(|info| info.clock_lead).max()?);
-    // A larger lead raises a doubt, which has its own finding.
+    // A large lead is treated as a suspected clock jump (doubt), which has its own finding.
     if lead < CLOCK_WARNING || map.doubts.is_some_and(|doubts| doubts.lead_seconds != 0) {
         return None;
     }

@@ -12,9 +12,9 @@ use crate::Kind;
 const REQUESTS_PER_SECOND_MIN: u64 = 1000;
 /// A hot shard gets at least this percentage of all requests, which is 64 times its fair share.
 const REQUESTS_PERCENT_MIN: u64 = 25;
-/// Minimum weight of a heavy shard, equivalent to 8 million files.
+/// Minimum load-balancing weight at which a shard is reported as oversized, equivalent to 8 million files.
 const WEIGHT_MIN: u64 = 500_000;
-/// A heavy shard also weighs at least this many times the mean.
+/// An oversized shard must also have at least this many times the mean weight of all shards.
 const WEIGHT_TIMES_MIN: u64 = 8;
 
 const SPREAD: &str = "eggsctl mkdir -p --spread DIR";
@@ -45,7 +45,7 @@ fn busiest(map: &pb::ClusterMapReply) -> Option<Finding> {
 
 fn heaviest(map: &pb::ClusterMapReply) -> Option<Finding> {
     let place = shards(map).max_by_key(|place| place.weight)?;
-    // The mean leaves out shards without a leader.
+    // Report nothing while a shard has no leader, because the mean weight would leave that shard out.
     if shards(map).any(|place| place.leader == 0) {
         return None;
     }

@@ -139,7 +139,8 @@ fn undo_command(info: &pb::BlockServiceInfo) -> String {
     format!("eggsctl disk drain --undo {}", BlockServiceId(info.id))
 }
 
-/// Reports a missing janitor. A cluster that runs without one stays healthy until a disk needs it.
+/// Reports a missing janitor. A cluster without a janitor stays healthy until a disk must be repaired or
+/// drained.
 fn absent(map: &pb::ClusterMapReply, emptying: &[(&pb::BlockServiceInfo, Emptying<'_>)]) -> Option<Finding> {
     let advice = "start eggs-janitor on a host, or `eggsctl up` without --no-janitor";
     let effect = "nothing is repaired, checked or erased";

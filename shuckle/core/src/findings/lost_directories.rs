@@ -1,7 +1,7 @@
-//! Findings about grants, access keys and mounts whose directories were removed, and about copies that have
-//! lost their follower.
+//! Findings about grants, access keys and mounts whose directories were removed, and about copies whose `sync
+//! --follow` has stopped.
 //!
-//! They leave the cluster healthy: no data is at risk, and any writer can cause them.
+//! These findings leave the cluster healthy: no data is at risk, and any writer can cause them.
 
 use std::fmt::Display;
 

@@ -15,7 +15,7 @@ pub(super) fn cut(map: &pb::ClusterMapReply) -> Option<Finding> {
     Some(Finding::degraded(Kind::NetworkCut, text, advice).on_hosts(hosts))
 }
 
-/// Reports that a new leader cannot rule out a network cut yet (RG-30).
+/// Reports that a new leader cannot rule out a network partition yet (RG-30).
 pub(super) fn new_leader(map: &pb::ClusterMapReply, hosts: &[HostSummary]) -> Option<Finding> {
     let is_new = map.suspects_cut || map.listening && hosts.len() > 1;
     let text = "the registry has a new leader, which does not know yet whether all hosts reach each other";

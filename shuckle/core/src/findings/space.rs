@@ -18,7 +18,7 @@ pub(super) fn find(map: &pb::ClusterMapReply) -> Vec<Finding> {
     let classes = Capacity::by_class(map);
     let mut full = classes.iter().filter_map(|(&class, space)| nearly_full(class, space)).collect::<Vec<_>>();
     full.extend(little_storable(map).filter(|found| found.kind == Kind::Full || full.is_empty()));
-    // Disks near their block limit report less free space, so that finding comes first.
+    // List the block-limit finding first, because disks near their block limit also report less free space.
     block_limit(map).into_iter().chain(full).chain(metadata_full(map)).collect()
 }
 
@@ -76,7 +76,7 @@ fn little_storable(map: &pb::ClusterMapReply) -> Option<Finding> {
     }
 }
 
-/// Returns whether a disk is full although the cluster's blocks take less than half of it.
+/// Returns whether a disk is full although the cluster's blocks occupy less than half of it.
 fn is_filled_by_others(info: &pb::BlockServiceInfo) -> bool {
     let is_full = info.available_bytes < info.capacity_bytes / NEARLY_FULL_PARTS;
     flags::writable(info.flags) && !info.read_only && is_full && info.used_bytes < info.capacity_bytes / 2

@@ -136,7 +136,7 @@ fn lost_disk_finding_names_its_host_and_repair_start() {
     ] {
         let outlook = pb::RepairOutlook { block_service: 2, seconds_left: 890, hold: hold.into() };
         registry.janitor(1, vec![outlook], Vec::new());
-        // A heartbeat from another janitor, which is not the chosen one.
+        // A heartbeat from another janitor, which is not the active one.
         registry.janitor(2, Vec::new(), Vec::new());
         assert_eq!(registry.about_disks(), lost(&rest));
     }

@@ -23,7 +23,7 @@ pub(super) fn bucket_report(id: u64) -> pb::BlockServiceReport {
     pb::BlockServiceReport { storage_class: CLASS_CLOUD.into(), path, is_encrypted: true, ..report(id) }
 }
 
-/// Creates a closed single-host cluster at level 4, with disks 1 to 8 and a bucket.
+/// Creates a closed single-host cluster at feature level 4, with disks 1 to 8 and a bucket.
 pub(super) fn cluster() -> TestRegistry {
     let mut registry = TestRegistry::new(Duration::ZERO);
     registry.whole();
@@ -147,7 +147,7 @@ fn export_round(registry: &mut TestRegistry, export: &pb::Export) {
     registry.change(&Op::ChangeExport(pb::ChangeExport { change }));
 }
 
-/// RG-38.
+/// Tests invariant RG-38.
 #[test]
 fn digest_changes_with_stored_settings_but_not_while_idle() {
     let mut registry = cluster();
@@ -209,7 +209,7 @@ fn digest_changes_with_stored_settings_but_not_while_idle() {
     }
 }
 
-/// RG-38.
+/// Tests invariant RG-38.
 #[test]
 fn backup_is_paged_and_contains_no_disk_keys() {
     let mut registry = cluster();
@@ -282,7 +282,7 @@ fn backup_settings_are_validated_and_protect_their_bucket() {
     assert!(drill.problem.starts_with("é é ") && drill.problem.len() <= validate::PROBLEM_BYTES_MAX);
 }
 
-/// BK-7.
+/// Tests invariant BK-7.
 #[test]
 fn locked_snapshot_blocks_changes_that_would_discard_backups() {
     let mut registry = cluster();
@@ -326,7 +326,7 @@ fn janitor_is_notified_once_of_new_settings() {
     }
 }
 
-/// RG-7, RG-32, RG-37.
+/// Tests invariants RG-7, RG-32 and RG-37.
 #[test]
 fn backup_reports_change_the_map_version_only_on_real_changes() {
     let mut registry = cluster();
@@ -391,7 +391,7 @@ fn janitor_gets_a_grace_period_after_each_start() {
             assert_eq!(found(&registry), expected, "{boot} after {pause:?}");
         }
     }
-    // A new registry leader soon trusts reports that the backups are old.
+    // Soon after it starts, a new registry leader believes a janitor's report that the backups are old.
     registry.restart(Duration::ZERO);
     registry.beat_janitor(3, START);
     assert!(!are_overdue(&registry.map()));

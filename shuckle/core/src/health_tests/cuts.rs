@@ -1,4 +1,4 @@
-//! Tests the detection of network cuts (RG-30).
+//! Tests the detection of network partitions (RG-30).
 
 use eggs_proto::limits::HEARTBEAT_INTERVAL;
 
@@ -6,8 +6,8 @@ use super::*;
 
 impl TestRegistry {
     /// Sends `beats` rounds of heartbeats from the three hosts. The coordinator's store on b reports that it
-    /// cannot reach `unheard`, and the hosts in `away` send nothing. Returns all cuts that appeared in the
-    /// map meanwhile.
+    /// cannot reach `unheard`, and the hosts in `away` send nothing. Returns all network partitions that
+    /// appeared in the map meanwhile.
     fn cuts_during(&mut self, beats: u32, unheard: &[u64], away: &[&str]) -> BTreeSet<String> {
         let mut cuts = BTreeSet::new();
         for _ in 0..beats {

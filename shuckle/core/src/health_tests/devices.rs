@@ -69,7 +69,7 @@ fn directories_on_one_device_are_lost_together() {
         (&[0], &[0; 8], format!("any 2 disks, but no host; {single}")),
         (&[9], &[1; 8], format!("no host and no device; 8 disks share one device; {single}")),
         (&[9], &[1, 1, 2, 2, 3, 3], format!("any 1 device, but no host; 2 disks share one device; {single}")),
-        // Each host has one device, and so two blocks of a span on it.
+        // Each host has one device, so each device holds two blocks of a span.
         (&[1, 2, 3], &[1, 2, 3, 1, 2, 3, 1, 2, 3], "any 1 host or 1 device; 3 disks share one device".into()),
         (&[7, 8, 9], &[1, 2, 3, 4, 5, 6], "any 1 host or 2 disks".into()),
         (

@@ -134,7 +134,8 @@ fn conflict(registry: &mut TestRegistry, op: &Op) -> (Vec<u64>, String) {
     blamed(registry, op)
 }
 
-/// Like `conflict`, but for the period in which the disk may have moved.
+/// Like `conflict`, but asserts that `op` is told to wait, because the disk may have moved rather than been
+/// copied.
 fn waits(registry: &mut TestRegistry, op: &Op) -> (Vec<u64>, String) {
     registry.refused(op, RegistryError::MayStillRun, "was seen at");
     blamed(registry, op)

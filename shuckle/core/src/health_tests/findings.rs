@@ -65,7 +65,7 @@ fn spread_disks(map: &mut Map) -> &mut pb::ClusterSpans {
     map.spans.insert(pb::ClusterSpans::default())
 }
 
-/// Like `spread_disks`, but at level 5.
+/// Like `spread_disks`, but at feature level 5, which has automatically chosen layouts.
 fn fitted(map: &mut Map) -> &mut pb::SpanCounts {
     map.layouts = Some(pb::Layouts::default());
     spread_disks(map).counts.get_or_insert_default()
@@ -99,8 +99,8 @@ fn backups(map: &mut Map) -> &mut pb::BackupReport {
     map.janitor.as_mut().unwrap().backups.insert(report)
 }
 
-/// Makes disk 4 the backup bucket. `cut` and `contents` are the ages of its last cut and its contents, in
-/// minutes.
+/// Makes disk 4 the backup bucket. `cut` and `contents` are the ages, in minutes, of its newest metadata
+/// backup and of its copy of the file contents.
 fn backup_bucket(map: &mut Map, cut: u64, contents: Option<u64>, problem: &str) {
     let report = backups(map);
     let ago = |minutes: u64| report.now - minutes * MINUTE;
@@ -414,11 +414,11 @@ fn current_backups_raise_no_finding() {
         (findings::of(&map), line(&map)),
         (vec![], "on 3 disks, 0 s old; in s3://b, 12 min old".to_owned())
     );
-    // The cuts do not advance in an idle cluster.
+    // An idle cluster makes no new backups, so an old backup can still be current.
     backup_bucket(&mut map, 90, Some(100), "");
     let report = map.janitor.as_mut().unwrap().backups.as_mut().unwrap();
     report.places[3].current_at = report.now;
-    // A disk that has just been chosen has no backup yet.
+    // A disk that has just been chosen as a backup location has no backup yet.
     report.places[0] = pb::BackupPlace { block_service: 1, since: report.now - MINUTE, ..Default::default() };
     assert_eq!(
         (findings::of(&map), line(&map)),

@@ -175,7 +175,7 @@ fn down_host_stays_one_problem_across_leader_changes() {
     watched.hosts.push("b");
     watched.run(12);
     let mut events = watched.events();
-    // Host b has all disks.
+    // Ignore the events about all disks being down, which occur because host b has all the disks.
     events.retain(|text| !text.contains("all disks are down") && !text.contains("available"));
     assert_eq!(
         events,

@@ -1,17 +1,17 @@
-//! Tests when the cluster switches to a new level (RG-21) and when it can be closed, while some of its
-//! daemons run an older version.
+//! Tests when the cluster switches to a new feature level (RG-21), and when it can be closed to callers
+//! without credentials, while some of its daemons run an older version.
 
 use super::*;
 
-/// RG-21.
+/// Tests invariant RG-21.
 #[test]
 fn feature_level_rises_only_when_no_store_can_downgrade() {
     let mut registry = TestRegistry::three(STALE_AFTER);
     registry.level = LEVEL;
     registry.beat_three(&["a", "b", "c"]);
     assert_eq!(registry.map().level, 0);
-    // The other hosts have closed their directories to older versions. The stores of b stop before doing so,
-    // and return with the older version.
+    // The other hosts have made their data directories unusable by older versions. The daemons on host b stop
+    // before doing so, and restart with the older version.
     registry.closed_below = LEVEL;
     registry.beat_three(&["a", "c"]);
     (registry.level, registry.closed_below) = (0, 0);
@@ -26,7 +26,7 @@ fn feature_level_rises_only_when_no_store_can_downgrade() {
         let old = Beat::new(12, StoreShard, "b").op();
         registry.refused(&old, RegistryError::UnsupportedVersion, "install the current version");
         registry.refused(&new.clone().op(), RegistryError::UnsupportedVersion, "shard service of host d");
-        // The next leader refuses them too.
+        // The next leader also refuses the daemons that run the older version.
         registry.restart(STALE_AFTER);
     }
     // This store runs the new version, but could still be replaced by an older one.
@@ -37,7 +37,7 @@ fn feature_level_rises_only_when_no_store_can_downgrade() {
     assert_eq!(registry.map().stores.len(), 10);
 }
 
-/// RG-21.
+/// Tests invariant RG-21.
 #[test]
 fn offline_store_with_replicas_holds_back_the_feature_level() {
     let mut registry = TestRegistry::three(STALE_AFTER);

@@ -126,7 +126,7 @@ fn daemons_get_a_new_map_only_when_figures_change() {
         registry.busy(n);
         assert_eq!(registry.ask(watch).unchanged, is_same);
     }
-    // RG-8: both answers come from one build.
+    // Both replies, with and without keys, come from one build of the map (RG-8).
     let key = |map: pb::ClusterMapReply| map.block_services[2].key.clone();
     assert_eq!(key(registry.ask(pb::ClusterMap { with_keys: true, ..watch })), report(3).key);
     assert!(key(registry.ask(watch)).is_empty());

@@ -36,7 +36,7 @@ pub(crate) struct TestRegistry {
     pub health: Health,
     pub now: u64,
     pub logged: usize,
-    /// The level that the stores of [`TestRegistry::beat_three`] report.
+    /// The feature level that the stores of [`TestRegistry::beat_three`] report.
     level: u32,
     closed_below: u32,
 }

@@ -81,7 +81,7 @@ fn pass(registry: &TestRegistry, name: &str) -> Pass {
     get_pass(&registry.table, &op).unwrap().unwrap()
 }
 
-/// RG-39.
+/// Tests invariant RG-39.
 #[test]
 fn a_restored_cluster_works_on_one_host_and_waits_for_an_admin() {
     let mut old = old_cluster();
@@ -118,7 +118,7 @@ fn a_restored_cluster_works_on_one_host_and_waits_for_an_admin() {
     assert!(settings.restores == 1 && settings.has_bucket(BUCKET));
 }
 
-/// RG-3.
+/// Tests invariant RG-3.
 #[test]
 fn a_restored_disk_gets_its_key_from_its_first_working_report() {
     let old = old_cluster();
@@ -140,13 +140,13 @@ fn a_restored_disk_gets_its_key_from_its_first_working_report() {
     assert_eq!(new.map().block_services[2].flags, flags::STALE, "it may be on another host");
 }
 
-/// BK-4, RG-39.
+/// Tests invariants BK-4 and RG-39.
 #[test]
 fn restore_reuses_no_ids_and_invalidates_old_access_tokens() {
     let mut old = old_cluster();
     let (backup, _) = old.backup();
     let cut = old.now;
-    // The backup misses an idle year's worth of epochs.
+    // After the backup, the old cluster goes through as many access token epochs as in an idle year.
     old.apply(Command::RaiseEpoch(pb::RaiseEpoch { epoch: 35_000, ..Default::default() }));
     let mut recovered = old_cluster();
     assert_eq!(code(&apply_bytes(&mut recovered.table, cut, &skip_command(0))), 0);
@@ -174,7 +174,7 @@ fn restore_reuses_no_ids_and_invalidates_old_access_tokens() {
     assert!(rows(&MemoryTable::default(), &new_cluster(cut, 1)).is_err());
 }
 
-/// Replicas of 0.3.0 may apply the same entry.
+/// The command must be rejected, because 0.3.0 replicas may apply the same log entry.
 #[test]
 fn command_to_skip_ids_is_rejected_below_feature_level_four() {
     let mut old = TestRegistry::new(Duration::ZERO);
@@ -220,7 +220,7 @@ fn work_that_may_be_newer_than_the_backup_is_redone_after_a_restore() {
     assert_eq!(handovers, [pb::HandoverState::HandoverRunning]);
 }
 
-/// RG-15.
+/// Tests invariant RG-15.
 #[test]
 fn replica_count_is_raised_once_there_are_enough_hosts() {
     let old = old_cluster();
@@ -246,7 +246,7 @@ fn replica_count_is_raised_once_there_are_enough_hosts() {
     );
 }
 
-/// RG-40.
+/// Tests invariant RG-40.
 #[test]
 fn members_keep_the_grants_of_their_groups() {
     let mut old = old_cluster();

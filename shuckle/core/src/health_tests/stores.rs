@@ -11,7 +11,7 @@ fn store_restarted_at_the_same_address_is_accepted_immediately() {
     registry.ok(&beat().boot(100).op());
     registry.ok(&beat().boot(100).op());
     assert_eq!(registry.logged, 0);
-    // The previous process reports again, so both the directory and the address were copied.
+    // The previous process reports again, so both the data directory and the address were copied.
     registry.refused(&beat().op(), RegistryError::Conflict, "two copies of one data directory?");
     registry.ok(&beat().boot(100).op());
 }

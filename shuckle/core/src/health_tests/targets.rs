@@ -1,4 +1,5 @@
-//! Tests the stored target, the record of damage, and the evidence about disks (RG-44 to RG-46).
+//! Tests the stored redundancy target, the record of bad blocks, and what heartbeats prove about disks (RG-44
+//! to RG-46).
 
 use eggs_proto::flags::{DECOMMISSIONED, NO_WRITE, WRITTEN_OFF};
 use eggs_proto::limits::{LEVEL_0_5_0, LEVEL_0_6_0};
@@ -96,7 +97,7 @@ fn written_off_disk_keeps_the_redundancy_target_and_is_reused_on_return() {
     let disk = registry.first_disk();
     assert_eq!((disk.flags, disk.scrub.unwrap().reason()), (0, pb::ScrubReason::Returned));
 
-    // An admin's drain survives both a write-off and a return.
+    // An admin's drain stays in effect when the disk is written off, and when it comes back.
     registry.ok(&flags_of(&[1], DECOMMISSIONED, 0, false));
     registry.ok(&disks_of(2, "b:1", vec![lost(1), drive(2)]));
     registry.ok(&flags_of(&[1], DECOMMISSIONED, 0, true));

@@ -20,10 +20,11 @@ use crate::machine::RequestAbort;
 use crate::{level, schema, validate};
 
 const ENTRIES: Ring = Ring { tag: schema::AUDIT, rows_max: 10_000 };
-/// Entries by users who are not cluster admins. They have a separate ring so that they cannot push out other
-/// entries.
+/// Audit entries by users who are not cluster admins. They have a separate ring buffer so that they cannot
+/// push out other entries.
 const OF_GRANTS: Ring = Ring { tag: schema::AUDIT_OF_GRANTS, rows_max: 10_000 };
-/// Entries about those users' share links, which any reader can create.
+/// Audit entries about the share links of users who are not cluster admins. Any reader can create a share
+/// link.
 const OF_LINKS: Ring = Ring { tag: schema::AUDIT_OF_LINKS, rows_max: 10_000 };
 const RINGS: [&Ring; 3] = [&ENTRIES, &OF_GRANTS, &OF_LINKS];
 /// Number of recent entries searched when merging purges. Purging a tree takes one request per directory.
@@ -98,7 +99,7 @@ pub(crate) fn note(view: &dyn Table, op: &pb::NoteChange) -> Result<Step, Reques
     Ok(log(Command::NoteChange(pb::NoteChange::default())))
 }
 
-/// Returns the ring for an entry, and the level that introduced that ring.
+/// Returns the ring buffer for an audit entry, and the feature level that introduced that ring.
 fn ring_of(entry: &pb::AuditEntry) -> (&'static Ring, u32) {
     if !entry.is_by_grant {
         (&ENTRIES, LEVEL_HISTORY)
@@ -109,7 +110,7 @@ fn ring_of(entry: &pb::AuditEntry) -> (&'static Ring, u32) {
     }
 }
 
-/// Stores the entry of a command that has succeeded.
+/// Stores the audit entry of a command that has succeeded.
 pub(crate) fn store(tx: &mut Tx<'_>, time: Time, entry: pb::AuditEntry) -> Result<(), TableError> {
     let (ring, _) = ring_of(&entry);
     if let Some((number, last)) = purge_to_extend(&*tx, ring, &entry, time)? {

@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use eggs_proto::{Time, pb};
 
-/// Length of one part of the hour. Sums expire one part at a time.
+/// Length of the intervals (parts) into which the hour is divided. Activity sums expire one interval at a
+/// time.
 const PART: Duration = Duration::from_secs(600);
 const HOUR: Duration = Duration::from_secs(3600);
-/// When a part reaches twice this many clients, only this many of the busiest are kept.
+/// When one interval's activity sums reach twice this many clients, only this many of the busiest are kept.
 const CLIENTS_KEPT: usize = 256;
 
 /// User, host, program name, and whether the client is a mount. Successive processes with the same name count
@@ -18,7 +19,7 @@ const CLIENTS_KEPT: usize = 256;
 type Client = (String, String, String, bool);
 type Sums = BTreeMap<Client, pb::Activity>;
 
-/// The parts with their start times, oldest first.
+/// The activity sums of each interval, with its start time, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct Busiest(VecDeque<(Time, Sums)>);
 

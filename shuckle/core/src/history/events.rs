@@ -89,7 +89,8 @@ impl ProblemWatcher {
                 || open.contains_key(key)
                 || seen.ends > 0 && now.since(seen.changed.0) < REMEMBERED_FOR
         });
-        // Causes come before the state that follows from them.
+        // Among events at the same time, sort causes before the change of cluster state that follows from
+        // them.
         events.sort_by_key(|event| (event.at, problems::is_state(event)));
         Ok(events)
     }

@@ -18,7 +18,7 @@ const HALF_GROWTH_MIN: f64 = 0.25;
 /// Forecasts beyond this horizon count as steady, because disks are replaced sooner.
 const FULL_IN_DAYS_MAX: f64 = 3650.0;
 
-/// Days before the last sample, as a negative number, and used bytes.
+/// A data point: its time in days relative to the last sample (so not positive), and the used bytes.
 type Point = (f64, f64);
 
 /// Returns how much the used bytes can grow: what the policies of `/` can store, including its current

@@ -15,11 +15,11 @@ use crate::findings::{self, Finding, Severity, name};
 use crate::repairs::{Emptying, emptying};
 use crate::{Kind, State};
 
-/// The kinds that are states of the whole cluster.
+/// The problem kinds that describe the state of the whole cluster.
 const DEGRADED: &str = "degraded";
 const UNAVAILABLE: &str = "unavailable";
 
-/// Kind, host and disk.
+/// Identifies a problem by its kind, host and disk.
 pub(super) type Key = (String, String, u64);
 /// The problems, each with the event that began it.
 pub(super) type Problems = BTreeMap<Key, pb::ClusterEvent>;
@@ -65,7 +65,8 @@ impl ProblemCollector {
             }
         }
         for (host, disks) in silent {
-            // Findings about hosts come before those about disks.
+            // Use no text if the host is already reported as down. Findings about hosts are processed before
+            // findings about disks.
             let text = if self.0.contains_key(&(name(Kind::HostDown), host.to_owned(), 0)) {
                 String::new()
             } else {
@@ -136,7 +137,8 @@ pub(super) fn find(map: &pb::ClusterMapReply, open: &Problems) -> Problems {
     found.0
 }
 
-/// Returns the disks that were already empty, which a newly started janitor does not know yet.
+/// Returns the disks that were already reported as drained, but that a newly started janitor does not yet
+/// know to be empty.
 fn still_empty(map: &pb::ClusterMapReply, open: &Problems) -> BTreeSet<u64> {
     let waiting = emptying(map).into_iter().filter(|(_, state)| *state == Emptying::Waiting);
     let keys = waiting.map(|(info, _)| (name(Kind::DrainedDisk), away::host(info).to_owned(), info.id));

@@ -24,7 +24,8 @@ struct SampleWindow {
     steps: u32,
 }
 
-/// A step is ten heartbeats long, so that a steady load gives a flat line.
+/// The sample window for the last hour. A step is ten heartbeats long, so that a steady load gives a flat
+/// line.
 const HOUR: SampleWindow = SampleWindow { step_seconds: 15, steps: 240 };
 const MONTH: SampleWindow = SampleWindow { step_seconds: 3600, steps: 31 * 24 };
 /// The current step is shown once it is this old, because all daemons and clients have reported by then.
@@ -56,19 +57,19 @@ impl SampleWindow {
 
 #[derive(Debug, Default)]
 pub(crate) struct SampleRecorder {
-    /// The highest counts of each daemon and the time of its last heartbeat, by its `boot`.
+    /// The highest traffic counts of each daemon and the time of its last heartbeat, by its boot id.
     daemons: BTreeMap<u64, (pb::Traffic, Time)>,
-    /// Traffic reported since the last advance.
+    /// Traffic reported since the last call to `advance`.
     traffic: pb::Traffic,
     usage: Option<pb::Usage>,
     /// The part of the available space that layouts can use. Only the forecast needs it, so it is not stored.
     usable_bytes: Option<u64>,
-    /// The time of the last advance, on the monotonic clock and in cluster time.
+    /// The time of the last call to `advance`, on the monotonic clock and in cluster time.
     advanced: Option<(Time, Time)>,
     hour: VecDeque<pb::Sample>,
     /// The part of the month's current step that is not stored yet.
     unstored: Option<pb::Sample>,
-    /// Whether blocks were transferred or a client reported during the unstored part.
+    /// Whether blocks were transferred or a client reported since a monthly sample was last stored.
     is_busy: bool,
 }
 
@@ -121,7 +122,8 @@ impl SampleRecorder {
         let traffic = Some(std::mem::take(&mut self.traffic));
         self.daemons.retain(|_, (_, heard_at)| now.since(*heard_at) < STALE_AFTER);
         let (before, _) = self.advanced.replace((now, time))?;
-        // A leader that was paused for a long time did not observe that time.
+        // Skip the sample if the leader was paused for a long time, because it observed no traffic during the
+        // pause.
         let covered = Some(now.since(before)).filter(|covered| *covered < STALE_AFTER)?;
         let part =
             pb::Sample { start: 0, covered_us: covered.as_micros() as u64, traffic, usage: self.usage };

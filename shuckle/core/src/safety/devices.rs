@@ -99,8 +99,8 @@ impl Devices {
         }
     }
 
-    /// Returns a human-readable description of what losing the metadata's device means, if everything would
-    /// be lost or a backup could be restored.
+    /// Returns a human-readable description of the consequence of losing the metadata's device, if everything
+    /// would be lost or a backup could be restored.
     pub fn outcome(&self) -> Option<String> {
         let restore = self.restore.as_ref().map(|RecoveryBackup { age, bucket }| {
             let place = bucket.as_ref().map(|bucket| format!(" in {bucket}")).unwrap_or_default();

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::log_loss::End;
 use crate::storage::GroupId;
 
-/// Number of writes per file. Kept small, so that files are purged even in short runs.
+/// Number of writes per log file. Kept small, so that files are purged even in short simulations.
 const WRITES_PER_FILE: u64 = 8;
 /// Number of unpurged files that triggers a purge.
 const FILES_MAX: u64 = 8;

@@ -14,9 +14,9 @@ use crate::failure::{CommandFailure, Outcome};
 
 /// Serve this host's cache to peers, and files over HTTP
 ///
-/// Run one server on each host that reads the same slow files. Hosts with the same login then fetch every
-/// piece from the disks or the bucket only once, and get it from each other. Mounts and commands find these
-/// servers automatically. The server runs until Ctrl-C or SIGTERM.
+/// Run one server on each host that reads the same slow files. Hosts with the same login then fetch all data
+/// from the disks or the bucket only once, and get it from each other. Mounts and commands find these servers
+/// automatically. The server runs until Ctrl-C or SIGTERM.
 ///
 /// The same port serves /metrics and a REST API for files (/api/files/PATH), which acts with this login. The
 /// API accepts requests from the local user who runs the server and, over TLS, from programs that present the

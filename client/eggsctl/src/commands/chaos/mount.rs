@@ -1,4 +1,4 @@
-//! `chaos mount`, and `chaos serve`, the background process that serves all mounts of a backing.
+//! `chaos mount`, and `chaos serve`, the background process that serves all mounts of one backing directory.
 
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::process::CommandExt as _;
@@ -27,7 +27,8 @@ pub struct ChaosMountArgs {
     /// An empty directory
     #[arg(value_name = "MOUNTPOINT")]
     mountpoint: PathBuf,
-    /// The name of the client. Mounts with the same name share caches and knobs [default: client, client-2 …]
+    /// The name of the client. Mounts with the same name share caches and settings
+    /// [default: client, client-2 …]
     #[arg(long, env = "CHAOSFS_CLIENT_ID", value_name = "NAME", value_parser = parse_client)]
     client_id: Option<String>,
     /// Return when the mount is ready; unmount it with `eggsctl chaos umount`
@@ -42,7 +43,7 @@ pub struct ChaosMountArgs {
     /// Log every request
     #[arg(long)]
     debug: bool,
-    /// Write a line of JSON for each request to any mount of the backing
+    /// Write a line of JSON for each request to any mount of the backing directory
     #[arg(long, value_name = "FILE")]
     trace: Option<PathBuf>,
     /// Allow other users to access the mount. Users other than root can only set this if /etc/fuse.conf has
@@ -53,7 +54,7 @@ pub struct ChaosMountArgs {
     knobs: KnobArgs,
 }
 
-// The backing is the only argument that a mount's server gets.
+// The backing directory is the only argument that a mount's server gets.
 #[derive(Debug, Args)]
 pub struct ChaosServeArgs {
     /// The directory that contains the files
@@ -115,8 +116,9 @@ impl ChaosServeArgs {
             .map_err(refused)
     }
 
-    /// Validates the backing and makes its path absolute, so that it works from another working directory. A
-    /// cluster is contacted here, where its errors can still be distinguished.
+    /// Validates the backing directory and makes its path absolute, so that it works from another working
+    /// directory. If that directory is in a cluster, the cluster is contacted here, where its errors can
+    /// still be distinguished from other errors.
     async fn checked(&self, context: &CommandContext) -> Outcome<ChaosServeArgs> {
         let shown = self.path.display();
         if self.cluster {
@@ -136,8 +138,8 @@ impl ChaosServeArgs {
         }
         let mount = |mountpoint: &Path| {
             let mut command = eggsctl(context, &["mount", "--foreground"], true);
-            // The mount's standard error is an unnamed file, which cannot be rotated. Chaos only reads the
-            // final error from it.
+            // The mount's standard error is an unnamed file, which cannot be rotated, so turn logging off.
+            // The chaos process only reads the final error from that file.
             command.env("EGGS_LOG", "off");
             command.arg("--").arg(mountpoint).arg(&self.path);
             command

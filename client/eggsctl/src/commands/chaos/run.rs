@@ -17,8 +17,8 @@ use crate::context::CommandContext;
 use crate::failure::{CommandFailure, Outcome};
 use crate::output::{complain, count};
 
-/// Default timeout of a run. It is longer than NFS caches anything, so that a command can wait for caches to
-/// expire.
+/// Default timeout of a chaos run. The timeout is longer than NFS caches anything, so that a command can wait
+/// for caches to expire.
 const TIMEOUT: Duration = Duration::from_secs(120);
 const ANSWERS_SHOWN: usize = 20;
 /// Number of seeds between progress messages.
@@ -46,13 +46,13 @@ pub struct ChaosRunArgs {
     /// CHAOS_CLIENT holds the mount's number
     #[arg(long)]
     each: bool,
-    /// Fill each backing with a copy of this directory
+    /// Fill each backing directory with a copy of this directory
     #[arg(long, value_name = "DIR")]
     from: Option<PathBuf>,
-    /// Do not shrink a failure; keep it as it was found
+    /// Do not shrink a failing run to a smaller one; keep it as it was found
     #[arg(long)]
     no_shrink: bool,
-    /// Where to create the backings and keep a failure [default: $TMPDIR, else /tmp]
+    /// Where to create the backing directories and save a failing run [default: $TMPDIR, else /tmp]
     #[arg(long, value_name = "DIR")]
     work_dir: Option<PathBuf>,
     /// The command and its arguments
@@ -173,7 +173,7 @@ pub struct ChaosReplayArgs {
     /// A trace from `chaos run` or `chaos mount --trace`
     #[arg(value_name = "TRACE")]
     trace: PathBuf,
-    /// Fill the backing with a copy of this directory [default: the one that the trace names]
+    /// Fill the backing directory with a copy of this directory [default: the one that the trace names]
     #[arg(long, value_name = "DIR")]
     from: Option<PathBuf>,
     /// The command and its arguments

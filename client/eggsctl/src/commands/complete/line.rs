@@ -23,11 +23,11 @@ pub struct CompletionRequest {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CompletionKind {
     Path,
-    /// A deleted name, or a directory.
+    /// The name of a deleted entry, or a directory that may contain one.
     Deleted,
     Host,
     Disk,
-    /// Shards, the coordinator and the registry.
+    /// A replication group: a shard, the coordinator or the registry.
     Group,
     /// The name of a snapshot.
     Snapshot,
@@ -41,7 +41,7 @@ pub enum CompletionKind {
 pub fn asked(root: &Command, line: &str) -> Option<CompletionRequest> {
     let words = words(line);
     let (last, before) = words.split_last()?;
-    // Variables may be set before the program.
+    // Skip environment variable assignments before the program name.
     let mut before = before.iter().skip_while(|word| word.contains('='));
     before.next()?;
     let mut command = root;
@@ -98,7 +98,7 @@ pub fn asked(root: &Command, line: &str) -> Option<CompletionRequest> {
     Some(CompletionRequest { kind, lead: lead.to_owned(), typed: typed.to_owned(), files, shuckle })
 }
 
-/// The option at the end of a word, if its value is the next word.
+/// Returns the option at the end of a command-line word, if that option takes the next word as its value.
 fn open_option<'a>(command: &'a Command, word: &str) -> Option<&'a Arg> {
     let takes_next = |option: &&Arg| option.get_num_args().is_some_and(|values| values.min_values() > 0);
     if let Some(name) = word.strip_prefix("--") {

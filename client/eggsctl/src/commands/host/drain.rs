@@ -24,7 +24,7 @@ pub struct Drain {
     /// The host, by name: `eggsctl host ls` lists them
     #[arg(value_name = "HOST")]
     host: String,
-    /// Also move the blocks on the host's disks to other hosts, so that the host can be removed; with --undo,
+    /// Move the blocks on the host's disks to other hosts too, so that the host can be removed; with --undo,
     /// also put the disks back into use
     #[arg(long)]
     disks: bool,

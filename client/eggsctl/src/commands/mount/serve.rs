@@ -57,8 +57,8 @@ fn not_connected(error: ClientError) -> CommandFailure {
 }
 
 impl MountArgs {
-    /// Connects to the cluster. Retries for the grace time, like all calls of the mount, or for `--timeout`
-    /// if that is shorter.
+    /// Connects to the cluster. Retries for the `--grace` time, like all calls of the mount, or for
+    /// `--timeout` if that is shorter.
     async fn connect(&self, context: &CommandContext, shuckle: &[String]) -> Result<Client, ClientError> {
         let connecting = Client::builder().addresses(shuckle).timeout(self.grace).connect();
         let Some(timeout) = context.global.typed_timeout.filter(|typed| *typed < self.grace) else {

@@ -28,7 +28,7 @@ pub(super) struct JsonRestore {
     place: String,
     cut_ns: u64,
     cut: Option<String>,
-    /// Whether the old cluster has kept the blocks that this cut (the instant of the backup) needs.
+    /// Whether the old cluster has kept, rather than erased, the blocks that this backup refers to.
     promised: bool,
     /// For a backup in a bucket, the time as of which the bucket has all file contents.
     complete_at_ns: Option<u64>,

@@ -1,4 +1,5 @@
-//! `sync --follow`: prints the result of each round, and asks for confirmation when the follower needs it.
+//! `sync --follow`: prints the result of each synchronization round, and asks the user for confirmation when
+//! that is required.
 
 use std::io::IsTerminal as _;
 

@@ -18,10 +18,10 @@ pub(super) const SILENCE_MAX: Duration = Duration::from_secs(15);
 /// A wait for disks or files ends after this time without progress, because some files cannot be repaired.
 /// This is twice the time after which the janitor begins to rebuild a lost disk.
 pub(super) const STALL_MAX: Duration = Duration::from_secs(30 * 60);
-/// Number of stores on a host: one each for the registry, the shards and the coordinator.
+/// Number of metadata stores on a host: one each for the registry, the shards and the coordinator.
 const STORES: usize = 3;
 
-/// Decides from successive maps whether one host is ready.
+/// Decides from successive cluster maps whether one host has caught up after being offline, and so is ready.
 #[derive(Debug)]
 pub struct Readiness {
     host: String,
@@ -42,7 +42,7 @@ enum ReadinessState {
     },
 }
 
-/// The smallest amount of remaining work seen so far, and when it last decreased.
+/// The smallest amount of remaining rebuild and redistribution work seen so far, and when it last decreased.
 #[derive(Debug)]
 struct CatchUpProgress {
     to_rebuild: u64,
@@ -90,7 +90,8 @@ impl Readiness {
     /// replied. `now` is the time since [`Readiness::new`].
     pub fn step(&mut self, map: Option<&pb::ClusterMapReply>, now: Duration) -> Option<Obstacle> {
         let map = map.filter(|map| is_heard(map, &self.host));
-        // Check this before updating `last_heard`, because a frozen process sees no maps while it is frozen.
+        // Check for a gap in contact before updating `last_heard`, because a process sees no cluster maps
+        // while it is frozen.
         let was_away = now.saturating_sub(self.last_heard) >= SILENCE_MAX;
         if map.is_some() {
             self.last_heard = now;
@@ -129,8 +130,8 @@ fn obstacle(map: &pb::ClusterMapReply, host: &str) -> Option<Obstacle> {
         .or_else(|| exposure(map, &Safety::of(map)))
 }
 
-/// Returns an obstacle if groups rely on a replica on `host` that is not ready to take over. A replica that
-/// is merely moving here from another host is not waited for.
+/// Returns an obstacle to the readiness of `host` if replication groups rely on a replica on it that cannot
+/// take over yet. A replica that is merely moving here from another host is not waited for.
 fn behind(map: &pb::ClusterMapReply, host: &str) -> Option<Obstacle> {
     let view = View::new(map);
     let waits = |place: &&pb::GroupPlace| {

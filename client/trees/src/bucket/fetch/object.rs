@@ -75,8 +75,8 @@ pub(super) async fn update_in_place(
         return Ok(true);
     }
     if file.links() == 1 && !job.options.dry_run {
-        // Add no note to the original file that the object was exported from, since the file may have more
-        // attributes than its object.
+        // Do not add an import note to the original file that the object was exported from, since the file
+        // may have more attributes than its object.
         if !stated.is_ours || record::find(&file.xattrs, SOURCE_ETAG).is_some() {
             compare::add_note(&mut imported, listed, &stated);
         }
@@ -118,8 +118,8 @@ pub(super) async fn download(
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(job.failure(key, &error)),
         _ => return Ok(None),
     };
-    // Create a symbolic link only under the object's own name, because only a regular file can use the second
-    // name that it gets beside a directory of the same name.
+    // Create a symbolic link only under the object's own name. An object with the same name as a directory
+    // gets an alternate (second) name, which only a regular file can use.
     if let Some(name) = path.name().filter(|name| key.as_bytes().ends_with(name))
         && let Some(attributes) = links::attributes(job, &object, key)
     {

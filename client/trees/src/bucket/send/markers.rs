@@ -37,8 +37,8 @@ async fn stat(
 }
 
 impl Sender {
-    /// Creates, updates or removes a directory's marker. `listed` is the existing marker, if the bucket was
-    /// listed and has one.
+    /// Creates, updates or removes a directory's marker object. `listed` is the existing marker, if the
+    /// bucket was listed and has one.
     pub(super) async fn update_marker(&self, node: &BucketSendNode, listed: Option<Listed>) -> Result {
         let job = &self.job;
         let earlier = self.earlier.as_ref().map(|(view, _)| view);

@@ -88,8 +88,8 @@ pub(super) fn cards(
     found.into_iter().map(card).collect()
 }
 
-/// Returns the stable part of a card's ID: the kind, plus the host, disk or export if each gets its own card.
-/// This keeps a card's ID the same when other cards disappear.
+/// Returns the stable part of a problem card's ID: the kind of finding, plus the host, disk or export if each
+/// gets its own card. This keeps a card's ID the same when other cards disappear.
 fn subject(finding: &Finding) -> String {
     let own = match finding.reason_kind {
         Kind::HostDown | Kind::DrainingHost | Kind::DrainedHost => finding.hosts.first().cloned(),

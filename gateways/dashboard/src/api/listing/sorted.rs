@@ -73,14 +73,14 @@ impl ListingOrder {
         EntrySortKey::new(!entry.target.is_directory(), number.cast_signed(), entry.name.clone())
     }
 
-    /// Directories come first in both directions.
+    /// Compares two sort keys. Directories come before files, in both ascending and descending order.
     fn compare(self, one: &EntrySortKey, other: &EntrySortKey) -> Ordering {
         let within =
             (one.number, &one.lowercase, &one.name).cmp(&(other.number, &other.lowercase, &other.name));
         one.is_file.cmp(&other.is_file).then(if self.descending { within.reverse() } else { within })
     }
 
-    /// The entries after a cursor, and the cursor of the next page.
+    /// Returns a page of the entries after the cursor `after`, and the cursor of the next page.
     pub fn page(self, all: Vec<Found>, after: &[u8], limit: usize) -> Result<(Vec<Found>, Option<Bytes>)> {
         let mut all = all.into_iter().map(|found| (self.key(&found.0), found)).collect::<Vec<_>>();
         if !after.is_empty() {

@@ -61,7 +61,7 @@ impl io::Write for Outbox {
 }
 
 impl Outbox {
-    /// Waits for the browser to take the bytes, if there are at least `bytes_min`.
+    /// If at least `bytes_min` bytes are buffered, sends them and waits until the browser accepts them.
     async fn send(&self, bytes_min: usize) -> Result<()> {
         if self.bytes.lock().len() < bytes_min {
             return Ok(());
@@ -76,7 +76,7 @@ fn failed(why: impl std::fmt::Display) -> Error {
 }
 
 /// Returns the zip as a stream. The writer runs in its own task, so that a paused download does not leave a
-/// read waiting in the budget's queue.
+/// read waiting in the queue of the shared memory budget.
 pub(super) fn chunks(zip: Zip) -> Chunks {
     let (browser, chunks) = mpsc::channel(1);
     let writing = AbortOnDropHandle::new(tokio::spawn(write(zip, Outbox { bytes: Arc::default(), browser })));
@@ -105,7 +105,8 @@ async fn write(zip: Zip, outbox: Outbox) -> Result<()> {
     outbox.send(0).await
 }
 
-/// Reads a small file, and only opens a large one.
+/// Returns the contents of a zip entry as a stream. A small file is read immediately, while a large one is
+/// only opened.
 async fn contents(view: &View, downloads: &HttpTransferBudget, member: &ZipMember) -> Result<Chunks> {
     if member.size == 0 || member.inode.is_directory() {
         return Ok(stream::empty().boxed());
@@ -165,8 +166,8 @@ impl ZipMember {
     }
 }
 
-/// Escapes what could lead out of the folder that a zip is unpacked in on Windows: backslashes, and the colon
-/// of a drive.
+/// Escapes backslashes and a drive letter's colon in a path. On Windows, they could place a file outside the
+/// folder in which the zip is unpacked.
 pub(super) fn safe_path(path: &[u8]) -> Vec<u8> {
     let mut safe = Vec::with_capacity(path.len());
     for (index, &byte) in path.iter().enumerate() {
@@ -189,8 +190,8 @@ fn write_block(file: &mut impl io::Write, block: &[u8]) -> io::Result<()> {
     file.write_all(block)
 }
 
-/// Sets the UTF-8 flag (bit 11) in a header. `rawzip` sets it only for paths that it normalises, which drops
-/// everything before a colon.
+/// Sets the UTF-8 flag (bit 11) in a zip header. `rawzip` sets the flag only for paths that it normalises,
+/// and normalising would drop everything before a colon.
 fn mark_utf8(header: &mut [u8], flags_at: usize, path: &[u8]) {
     if let Some(high) = header.get_mut(flags_at + 1).filter(|_| str::from_utf8(path).is_ok()) {
         *high |= 0x08;

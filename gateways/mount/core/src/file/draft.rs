@@ -15,7 +15,7 @@ pub struct StageId(pub u32);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Origin {
-    /// The version that the drafts change.
+    /// The published version of the file, to which the unpublished changes (drafts) apply.
     Base,
     Stage(StageId),
     /// Another version in the cluster: either streamed data that has no name, or the source of a copy.
@@ -62,7 +62,7 @@ pub struct Part {
     pub source: Source,
 }
 
-/// Changes made since the last publication started.
+/// The changes made to a file since its last publication started.
 #[derive(Debug, Clone)]
 pub struct Draft {
     /// Size of the underlying contents.
@@ -72,14 +72,14 @@ pub struct Draft {
     size: u64,
     /// Whether the size was set explicitly, so that it does not depend on the underlying contents.
     is_sized: bool,
-    /// Whether everything past the end of the underlying contents was appended, and therefore moves with that
-    /// end.
+    /// Whether everything past the end of the underlying contents was appended, and therefore shifts when the
+    /// size of those contents changes.
     is_appended: bool,
     /// End offset of the last write. `run` counts the bytes in that write's *run*: a sequence of writes that
     /// each start at or after the end of the previous one.
     written: u64,
     run: u64,
-    /// Whether all writes so far form a single run.
+    /// Whether all writes so far were sequential: each started at or after the end of the previous one.
     is_in_order: bool,
     is_changed: bool,
     /// Written ranges, keyed by start offset. Pieces do not overlap, and adjacent pieces with contiguous
@@ -127,7 +127,8 @@ impl Draft {
         self.is_changed
     }
 
-    /// Returns whether the draft changes neither contents nor size. A blank draft may still need a version.
+    /// Returns whether the draft changes neither contents nor size. Such a draft may still have to be
+    /// published as a new version.
     pub fn is_blank(&self) -> bool {
         self.pieces.is_empty() && !self.is_sized
     }
@@ -137,7 +138,7 @@ impl Draft {
         !self.pieces.is_empty()
     }
 
-    /// Returns the number of pieces in the draft.
+    /// Returns the number of separate written ranges (pieces) in the draft.
     pub fn pieces(&self) -> usize {
         self.pieces.len()
     }
@@ -147,13 +148,14 @@ impl Draft {
         self.shown_below() == 0 && self.is_in_order
     }
 
-    /// Returns the number of bytes in the run that a write at `start` would continue.
+    /// Returns the number of bytes in the sequence of in-order writes (run) that a write at `start` would
+    /// continue.
     pub fn run_before(&self, start: u64) -> u64 {
         if start >= self.written { self.run } else { 0 }
     }
 
-    /// Returns whether the first `streamed` bytes were all written and are at the same offsets in the stream
-    /// writer.
+    /// Returns whether the file's first `streamed` bytes were all written in this draft, and were handed to
+    /// the stream writer at the same offsets.
     pub fn begins_with_stream(&self, streamed: u64) -> bool {
         let whole = Source { origin: Origin::Stream, at: 0 };
         self.pieces.get(&0).is_some_and(|piece| piece.end == streamed && piece.source == whole)
@@ -187,7 +189,8 @@ impl Draft {
         self.kept.min(self.below)
     }
 
-    /// Records a write. If `appends` is set, the bytes belong at the end of the file, even if that end moves.
+    /// Records a write. If `appends` is set, the bytes belong at the end of the file, even if the size of the
+    /// underlying version changes.
     pub fn write(&mut self, range: Range<u64>, source: Source, appends: bool) {
         if range.start < self.written {
             self.end_run();
@@ -225,9 +228,9 @@ impl Draft {
         self.cut(size..u64::MAX);
     }
 
-    /// Records that the stream writer has taken a range of the file. Holes in the range count as written from
-    /// now on, so that they cost no memory. Parts that still come from the underlying version do not, because
-    /// they must follow that version (MT-5).
+    /// Records that a range of the file was handed to the stream writer. Holes in the range count as written
+    /// from now on, so that they cost no memory. Parts that still come from the underlying version do not
+    /// count as written, because they must change when that version is replaced (MT-5).
     pub fn streamed(&mut self, range: Range<u64>) {
         let behind = self.shown_below().clamp(range.start, range.end);
         let written: Vec<Part> = self.pieces_in(range.start..behind).collect();
@@ -239,15 +242,16 @@ impl Draft {
 
     /// Records that the stream writer's bytes are now in `stage`, where they can be read.
     pub fn settle(&mut self, stage: StageId) {
-        // End the run. Otherwise a program that reads back its writes would cause the whole file to be copied
-        // for each write.
+        // Restart the count of sequentially written bytes. Otherwise a program that reads back its writes
+        // would cause the whole file to be copied for each write.
         self.end_run();
         for piece in self.pieces.values_mut().filter(|piece| piece.source.origin == Origin::Stream) {
             piece.source.origin = Origin::Version(stage);
         }
     }
 
-    /// Moves the draft onto different underlying contents of `below` bytes. Returns whether any pieces moved.
+    /// Moves the draft onto different underlying contents of `below` bytes. Returns whether any written range
+    /// moved to a new offset.
     pub fn rebase(&mut self, below: u64) -> bool {
         let before = std::mem::replace(&mut self.below, below);
         if before == below {
@@ -260,7 +264,7 @@ impl Draft {
             BTreeMap::new()
         };
         let written = self.written_end();
-        // Data written inside the old contents may now lie past the end.
+        // Data written inside the old contents may now lie past the end of the new contents.
         self.is_appended &= written <= below;
         let end = written.max(below);
         let has_moved = !appended.is_empty();
@@ -294,7 +298,7 @@ impl Draft {
         self.pieces.last_key_value().map_or(0, |(_, piece)| piece.end)
     }
 
-    /// Inserts a piece, replacing whatever is in `range`.
+    /// Records that the bytes of `range` come from `source`, replacing whatever was written there.
     fn insert(&mut self, range: Range<u64>, source: Source) {
         if range.is_empty() {
             return;
@@ -328,7 +332,7 @@ impl Draft {
         self.pieces.extract_if(range, |_, _| true).for_each(drop);
     }
 
-    /// Splits the piece that spans `at`, if any, in two.
+    /// Splits the written range (piece) that spans the offset `at`, if any, in two.
     fn split(&mut self, at: u64) {
         let Some((&start, piece)) = self.pieces.range_mut(..at).next_back() else { return };
         if piece.end > at {
@@ -338,7 +342,7 @@ impl Draft {
         }
     }
 
-    /// Returns the pieces that overlap `range`, clipped to it.
+    /// Returns the written ranges (pieces) that overlap `range`, clipped to it.
     fn pieces_in(&self, range: Range<u64>) -> impl Iterator<Item = Part> {
         let first = self.pieces.range(..=range.start).next_back().map_or(range.start, |(&start, _)| start);
         self.pieces.range(first..range.end).filter_map(move |(&start, piece)| {
@@ -374,8 +378,8 @@ fn collect_parts(drafts: &[&Draft], range: Range<u64>, parts: &mut Vec<Part>) {
     collect_parts_below(draft, below, at..range.end, parts);
 }
 
-/// Collects the parts of a range that the draft has not written: the underlying contents as far as they are
-/// kept, then zeros.
+/// Collects the parts of a range that the draft has not written: the underlying contents up to where they
+/// were truncated, then zeros.
 fn collect_parts_below(draft: &Draft, below: &[&Draft], range: Range<u64>, parts: &mut Vec<Part>) {
     let kept = draft.shown_below().clamp(range.start, range.end);
     collect_parts(below, range.start..kept, parts);

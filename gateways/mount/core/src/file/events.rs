@@ -46,7 +46,7 @@ pub enum Event {
     Opened { handle: HandleId, opener: Opener },
     /// The bytes were written to the destination that [`FileCore::place`] returned.
     Wrote { handle: HandleId, to: Destination, shape: Shape },
-    /// The range now refers to the version in `stage`, starting at offset `at`, as
+    /// A range of the file now shares the data of the version in `stage`, starting at offset `at`, as
     /// [`FileCore::prepare_borrow`] allowed.
     Borrowed { handle: HandleId, range: Range<u64>, stage: StageId, at: u64 },
     /// The file was truncated or extended, as [`FileCore::prepare_resize`] allowed.
@@ -58,8 +58,8 @@ pub enum Event {
     Flushed { request: RequestId, handle: HandleId, closer: Option<Closer> },
     /// A request to publish everything written so far.
     Synced { request: RequestId },
-    /// A request to publish everything written so far, for the next holder of a lock or at the end of a
-    /// mapping. Partial writes left by killed writers stay unpublished.
+    /// A request to publish everything written so far, because a lock is handed to its next holder or a
+    /// memory mapping has ended. Partial writes left by killed writers stay unpublished.
     HandedOver { request: RequestId },
     /// The changes so far were made under a lock that has expired. They are discarded once the publication in
     /// progress has ended.
@@ -73,16 +73,16 @@ pub enum Event {
     /// A waiting request was answered with an error because there was no progress for too long. The operation
     /// that it waited for continues.
     GaveUp { request: RequestId },
-    /// A release has waited for the whole grace time without progress. If another mount has saved the file
-    /// since, the publication in progress does not replace that version, unless a program is still waiting
-    /// for the publication.
+    /// The release of a handle has waited for the whole grace time without progress. If another mount has
+    /// saved the file since, the publication in progress does not replace that version, unless a program is
+    /// still waiting for the publication.
     Delayed,
-    /// The mount has ended. Programs that have not closed the file yet cannot finish it. A release of each
-    /// handle follows.
+    /// The mount has ended, so programs that still have the file open cannot finish writing it. A release of
+    /// each handle follows.
     CutOff,
     /// A [`super::pace::ROUND`] has passed, so it is time to publish appended log data for other clients.
-    /// `since` is the time since the last publication ended, or since the start. `shares` is set if a version
-    /// can reference the previous version's bytes.
+    /// `since` is the time since the last publication ended, or since writing started. `shares` is set if a
+    /// version can reference the previous version's bytes.
     LogsDue { since: Duration, shares: bool },
     /// The file's name is about to change. The reply comes when no publication to that name is in progress,
     /// and none starts until [`Event::Resumed`].
@@ -98,7 +98,7 @@ pub enum Event {
     Changed(Option<Newest>),
     /// The publication in progress was refused for another reason.
     Refused(Errno),
-    /// All streamed data is now in this stage.
+    /// All streamed data can now be read from this stage.
     Settled(StageId),
     /// The stream writer has failed, possibly while publishing. The data handed to it is lost.
     StreamLost(Errno),
@@ -115,19 +115,18 @@ pub enum Output {
     /// Moves all streamed data into this stage. Completion is reported as [`Event::Settled`] or
     /// [`Event::StreamLost`].
     Settle(StageId),
-    /// Removes the name if it points to the last published version. Used when the program that created the
-    /// file was killed before it finished writing.
+    /// Removes the file's name if it points to the last published version. Used when the program that created
+    /// the file was killed before it finished writing.
     Remove,
     /// Like [`Output::Settle`], in preparation for the [`Output::Bury`] that follows. Completion is not
     /// reported.
     SettleDiscarded(StageId),
-    /// Stores contents that will not be published as a deleted file, so that they can be undeleted. This is
-    /// best effort.
+    /// Saves unpublishable contents as a deleted file, so that they can be undeleted. This is best effort.
     Bury(Contents),
-    /// Keeps the version that a preview replaces, as this stage.
+    /// Retains, as this stage, the version that is about to be replaced by a provisional version (preview).
     Keep(StageId),
-    /// Restores the time that the file had before it was emptied. The next publication restores the older
-    /// contents.
+    /// Restores the modification time that the file had before it was emptied. The next publication restores
+    /// the older contents.
     Backdate,
     /// Abandons the stream writer.
     Abandon,

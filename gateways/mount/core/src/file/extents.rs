@@ -1,4 +1,5 @@
-//! Maps file offsets to their most recently written bytes, in the chunks that writes are appended to.
+//! Maps each file offset to the location of its most recently written bytes. Writes are appended to chunks,
+//! so a location is an offset in a chunk.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -37,10 +37,10 @@ pub struct Opener {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Look {
     Nothing,
-    /// Whether the closing process is exiting.
+    /// Find out whether the closing process is exiting.
     Process,
-    /// Whether the closing process is exiting, and whether it or the process that opened the file has other
-    /// descriptors of the file.
+    /// Find out whether the closing process is exiting, and whether it or the process that opened the file
+    /// has other descriptors of the file.
     Descriptors,
 }
 
@@ -68,7 +68,7 @@ impl Closer {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CloseAction {
     Publish,
-    /// A later close or the release of the handle decides.
+    /// Do not publish now. A later close, or the release of the handle, decides whether to publish.
     Later,
 }
 
@@ -77,13 +77,13 @@ pub(crate) enum CloseAction {
 pub(crate) enum ReleaseOutcome {
     /// Changes that must be published.
     Changes,
-    /// No changes, or changes that another handle will decide about.
+    /// There are no changes, or the close of another handle will decide whether to publish them.
     Nothing,
     /// Only changes by killed writers, and no writer has the file open any more.
     PartialWrites,
 }
 
-/// The kind of signal that ended a process that had the handle.
+/// The kind of signal that terminated a process that had the handle open.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum SignalExit {
     /// The process was asked to stop: HUP, INT, QUIT, PIPE, ALRM, TERM.
@@ -106,9 +106,10 @@ impl SignalExit {
 pub(crate) enum KilledWriterGuard {
     #[default]
     None,
-    /// An open truncated a non-empty file. This guard lasts until the next publication that is not a preview.
+    /// An open truncated a non-empty file, whose older contents must be protected. This guard lasts until the
+    /// next publication that is not provisional (a preview).
     OlderContents,
-    /// The file is new, in a mount that keeps whole files.
+    /// The file is new, and the mount is configured never to leave partially written new files.
     WholeFile,
 }
 
@@ -155,7 +156,8 @@ pub(crate) struct Handles {
     has_left_changes: bool,
     /// Whether killed writers have left changes that must not be published on their own.
     has_partial_writes: bool,
-    /// Whether mapped memory was changed. The kernel does not report through which handle.
+    /// Whether the file was changed through a memory mapping. The kernel does not report which handle the
+    /// mapping belongs to.
     has_pages: bool,
 }
 
@@ -189,7 +191,8 @@ impl Handles {
         self.guard == KilledWriterGuard::OlderContents
     }
 
-    /// A descriptor of the handle was written to. `fcntl` can set and clear `O_APPEND` at any time.
+    /// Records a write through the handle, and whether it was an append. `fcntl` can set and clear `O_APPEND`
+    /// at any time.
     pub fn wrote(&mut self, id: HandleId, appends: bool) {
         if let Some(handle) = self.open.get_mut(&id) {
             (handle.opener.appends, handle.is_closed) = (appends, false);
@@ -235,14 +238,14 @@ impl Handles {
         }
     }
 
-    /// Marks the sealed changes as unpublished again. They must still be published, because that was already
-    /// requested.
+    /// Marks the changes of a failed publication as unpublished again. They must still be published, because
+    /// that was already requested.
     pub fn reopened(&mut self) {
         self.has_left_changes = true;
     }
 
-    /// Returns whether all changes were made through appending handles. `left` says whether that is true of
-    /// the changes that belong to no open handle.
+    /// Returns whether all changes were made through appending handles. `left` says whether the changes that
+    /// belong to no open handle were appends.
     pub fn have_only_appended(&self, left: bool) -> bool {
         let mut writers = self.open.values().filter(|handle| handle.has_changes).peekable();
         let are_there = self.has_left_changes || writers.peek().is_some();

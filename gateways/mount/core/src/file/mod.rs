@@ -49,14 +49,14 @@ use crate::request::{HandleId, RequestId};
 /// The largest size that a program can give a file, the same as on ext4. A version also lists its holes, so
 /// `truncate` to an exabyte would take years, and the local staging disk does not support such offsets.
 pub const FILE_BYTES_MAX: u64 = (16 << 40) - 4096;
-/// A publication fails after losing the race against other mounts this many times in a row.
+/// A publication fails after it conflicts with versions from other mounts this many times in a row.
 const REBASES_MAX: u32 = 32;
 
 /// User-configured options for written files.
 #[derive(Debug, Clone, Copy)]
 pub struct Rules {
     /// Contents that are written in order are sent to the cluster after this many bytes ([`Streams`]).
-    /// Shorter files wait in their stage for the close.
+    /// Shorter files are staged locally until they are closed.
     pub stream_after: u64,
     /// If set, a killed writer never leaves a partially written new file.
     pub whole_files: bool,
@@ -81,7 +81,8 @@ pub struct FileCore {
     handles: Handles,
     pace: WritePatternTracker,
     waiters: Waiters,
-    /// Pause requests that wait until no publication to the name is in progress.
+    /// Requests to pause publishing, which are answered once no publication to the file's name is in
+    /// progress.
     pausing: Vec<RequestId>,
     /// Number of name changes in progress.
     pauses: u32,
@@ -133,7 +134,8 @@ impl FileCore {
         FileCore { name: FileNameState::Removed, was_unnamed: true, ..FileCore::new(None, rules) }
     }
 
-    /// Sets when [`FileCore::place`] may ask for a new stream.
+    /// Sets the conditions under which [`FileCore::place`] may ask to start streaming the file to the
+    /// cluster.
     pub fn allow_streams(&mut self, streams: Streams) {
         self.streams = streams;
     }
@@ -184,8 +186,8 @@ impl FileCore {
         self.layers.read(range)
     }
 
-    /// Returns the data that a writer with the first `from` bytes needs before a write at `to`, which may lie
-    /// past the end of the file.
+    /// Returns the data that a stream writer, which already has the first `from` bytes, must receive before a
+    /// write at offset `to`. That offset may lie past the end of the file.
     pub fn gap(&self, from: u64, to: u64) -> Result<Plan, Unready> {
         let mut parts = self.read(from..to)?;
         if to > self.size() {
@@ -212,8 +214,8 @@ impl FileCore {
         }
     }
 
-    /// Checks whether a range can immediately be pointed at another version's bytes. Returns the stage to use
-    /// if that version does not have one yet.
+    /// Checks whether a range can immediately be made to share another version's bytes. Returns the stage id
+    /// to use for that version, if it does not have one yet.
     pub fn prepare_borrow(&self, range: &Range<u64>) -> Result<StageId, Unready> {
         self.prepare_hole(range)?;
         self.layers.prepare_borrow(range.start)
@@ -251,8 +253,8 @@ impl FileCore {
     pub fn step(&mut self, event: Event) -> Vec<Output> {
         let mut outputs = Vec::new();
         self.apply(event, &mut outputs);
-        // This loop terminates, because each iteration answers the requests that wait for the draft it
-        // sealed.
+        // This loop terminates, because each iteration answers the requests that were waiting for the changes
+        // that it tried to publish.
         while self.begin(&mut outputs) {}
         self.end_preview(&mut outputs);
         outputs
@@ -266,7 +268,8 @@ impl FileCore {
                     self.handles.guard(KilledWriterGuard::OlderContents);
                 }
                 if opener.creates {
-                    // Placeholders are not part of history, so even a file that stays empty needs a version.
+                    // A new file's placeholder entry is not recorded in history, so even a file that stays
+                    // empty needs a published version.
                     self.is_new = true;
                     self.layers.touch();
                 }
@@ -397,7 +400,8 @@ impl FileCore {
         // Data written through this handle may be part of the publication in progress.
         let is_idle = self.layers.under_way().is_none() && self.handles.are_of_others(handle);
         let is_later = (close == CloseAction::Later || is_idle) && self.layers.is_changed();
-        // Do not block an `exec`: on some kernels, that would block every `ps` on the host.
+        // Do not make an `exec` wait for the publication: on some kernels, that would block every `ps` on the
+        // host.
         let is_in_exec = matches!(closer, Some(Closer::InExec { .. }));
         if (is_later || is_in_exec) && self.is_named() {
             return outputs.push(Output::Reply { request, result: Ok(()) });
@@ -443,8 +447,8 @@ impl FileCore {
         }
     }
 
-    /// Returns the result for a request that needs no publication. Losing the name is not an error for a file
-    /// that is and was empty.
+    /// Returns the result for a request that needs no publication. If another mount has removed or reused the
+    /// file's name, the request fails, unless the file is and was empty.
     fn without_publication(&self) -> Result<(), Errno> {
         let has_bytes = self.size() > 0 || self.layers.size_below() > 0;
         if self.name == FileNameState::Taken && has_bytes { Err(Errno::STALE) } else { Ok(()) }
@@ -480,7 +484,8 @@ impl FileCore {
         }
     }
 
-    /// Discards the partial writes that killed writers left in a guarded file (MT-1).
+    /// Discards the partial writes of killed writers, in a file that is protected from such writes (guarded;
+    /// MT-1).
     fn give_up(&mut self, outputs: &mut Vec<Output>) {
         if std::mem::take(&mut self.is_new) && self.pauses == 0 && self.version().is_some() {
             self.name = FileNameState::Removed;
@@ -534,7 +539,7 @@ impl FileCore {
         self.layers.under_way().is_none()
     }
 
-    /// Publishes the sealed draft, if there is one.
+    /// Publishes the changes that were frozen for publication (the sealed draft), if there are any.
     fn publish(&mut self, outputs: &mut Vec<Output>) {
         match self.layers.publication() {
             None => {}
@@ -548,8 +553,8 @@ impl FileCore {
     /// Handles a publication that conflicted with another version.
     fn handle_conflict(&mut self, newest: Option<Newest>, outputs: &mut Vec<Output>) {
         let was_published = self.version().is_some();
-        // A preview will now replace the other mount's version, so the older contents must not be restored
-        // over it.
+        // The provisional version (preview) will now replace the other mount's version, so forget this
+        // mount's older contents: they must not be restored over that version.
         outputs.extend(self.older.take().map(ReplacedContents::forget));
         match newest {
             _ if self.is_giving_up => return self.refuse(Errno::IO, outputs),
@@ -602,7 +607,8 @@ impl FileCore {
         self.discard(errno != Errno::NOSPC, outputs);
     }
 
-    /// Stops all further publication (MT-6). Programs that have the file open can keep using it.
+    /// Stops all further publication, because the file has lost its name (MT-6). Programs that have the file
+    /// open can keep using it.
     fn lose_name(&mut self, name: FileNameState, outputs: &mut Vec<Output>) {
         (self.name, self.due) = (name, PublicationDue::Not);
         self.layers.reopen();

@@ -6,10 +6,11 @@
 
 use std::time::Duration;
 
-/// Length of a round. Other hosts see new output after one round, one publication, and the second for which
-/// they cache a file's size.
+/// Length of a round, the interval at which a file's writes are classified. Other hosts see new output after
+/// one round, plus one publication, plus the second for which they cache a file's size.
 pub const ROUND: Duration = Duration::from_secs(2);
-/// Writing more bytes than this in one round indicates a copy. Single lines are not counted.
+/// Writing more bytes than this in one interval (round) indicates that the file is being copied. Single lines
+/// are not counted.
 const ROUND_BYTES_MAX: u64 = 128 << 10;
 /// Buffer size of stdio and `tee`. Programs that copy files use larger buffers.
 const BUFFER_BYTES: usize = 8192;
@@ -17,8 +18,8 @@ const BUFFER_BYTES: usize = 8192;
 const RECORD_BYTES_MAX: usize = 1023;
 /// A write whose length is a multiple of this counts as a full buffer, whatever its last byte is.
 const SECTOR_BYTES: usize = 512;
-/// After a sign of a copy, the file counts as program output again after this many rounds of slow writes, or
-/// after one complete line.
+/// After writes that suggest a copy, the file counts as program output again after this many intervals
+/// (rounds) of slow writes, or after one complete line.
 const DOUBT_ROUNDS: u8 = 3;
 
 /// Classification of the bytes of one write.
@@ -43,7 +44,7 @@ impl Shape {
         if is_large && !ends_line {
             return Shape::Bulk;
         }
-        // Terminals have no use for these control characters.
+        // These control characters indicate binary data, because terminals have no use for them.
         if start.iter().any(|byte| matches!(byte, 0..=6 | 16..=26)) {
             return if is_cut || data.len() > RECORD_BYTES_MAX { Shape::Bulk } else { Shape::Record };
         }
@@ -62,8 +63,8 @@ impl Shape {
 pub(crate) enum WritePattern {
     /// The file may be a copy.
     Unknown,
-    /// The file has received lines during one round. A dump or a generated source file can also start like
-    /// that.
+    /// The file has received lines of text during only one interval (round). A dump or a generated source
+    /// file can also start like that.
     FirstLines,
     /// The file has kept growing like program output.
     Output,
@@ -75,11 +76,12 @@ pub(crate) struct WritePatternTracker {
     /// Whether the file was changed other than by writes at its end since the last publication started.
     is_patched: bool,
     has_lines: bool,
-    /// Number of rounds that had writes.
+    /// Number of intervals (rounds) in which the file was written.
     rounds: u8,
-    /// See [`DOUBT_ROUNDS`].
+    /// Remaining intervals of slow writes before the file stops being suspected of being a copy. See
+    /// [`DOUBT_ROUNDS`].
     doubt: u8,
-    /// Bytes written in the current round.
+    /// Bytes written in the current interval (round).
     bytes: u64,
     has_writes: bool,
     /// Bytes in short writes since the last complete line. Python writes the line ending separately.
@@ -101,7 +103,7 @@ impl WritePatternTracker {
         if shape == Shape::Lines {
             self.doubt = 0;
         } else if shape == Shape::Bulk || self.bytes > ROUND_BYTES_MAX {
-            // Add one, because the end of the current round does not count.
+            // Add one, because the current interval (round) is already partly over and does not count.
             self.doubt = DOUBT_ROUNDS + 1;
         }
     }

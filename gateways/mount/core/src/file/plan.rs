@@ -39,7 +39,7 @@ pub struct Plan {
 pub enum PlanStep {
     /// Leaves a hole up to this offset.
     Hole { end: u64 },
-    /// Takes a range of a version stored in the cluster. The writer copies the range if it cannot reference
+    /// Shares a range of a version stored in the cluster. The writer copies the range if it cannot reference
     /// it.
     Borrow(Part),
     /// Writes these parts, at most [`WINDOW_BYTES`] together.

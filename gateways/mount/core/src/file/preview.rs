@@ -1,15 +1,15 @@
-//! Previews: the first lines of `job > log` are shown to other hosts, although a killed job must leave the
-//! older contents (MT-1).
+//! Previews are provisional versions. They show the first lines of `job > log` to other hosts, although a
+//! killed job must leave the file's older contents in place (MT-1).
 //!
-//! A preview is an ordinary version, but the handles stay guarded, and the core remembers the version that it
-//! has replaced. If the writers are killed, that one is published again. A close, a sync or more output makes
-//! the preview final.
+//! A preview is an ordinary version, but the file stays protected against killed writers, and the core
+//! remembers the version that the preview has replaced. If the writers are killed, the replaced version is
+//! published again. A close, a sync or more output makes the preview final.
 
 use super::draft::{Origin, Source, StageId};
 use super::pace::WritePattern;
 use super::{FileCore, Output};
 
-/// The contents that a preview has replaced.
+/// The contents that a provisional version (preview) has replaced.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ReplacedContents {
     stage: StageId,
@@ -35,8 +35,9 @@ impl FileCore {
         self.older.is_some()
     }
 
-    /// Decides whether the file is a log that has grown: it is written with `O_APPEND`, or looks like the
-    /// output of a program.
+    /// Ends an interval of write classification (round), and returns the publication that is due. One is due
+    /// if the file is a log that has grown: it is written with `O_APPEND`, or looks like the output of a
+    /// program.
     pub(super) fn end_round(&mut self) -> PublicationDue {
         let verdict = Some(self.pace.end_round()).filter(|_| !self.rules.whole_files);
         let has_grown = self.size() > 0 && self.layers.is_changed() && self.handles.want_publication();
@@ -49,7 +50,7 @@ impl FileCore {
         }
     }
 
-    /// Keeps the last published version, which a preview is about to replace.
+    /// Retains the last published version, which a provisional version (preview) is about to replace.
     pub(super) fn keep_older(&mut self, outputs: &mut Vec<Output>) {
         if self.older.is_none() {
             let older = ReplacedContents { stage: self.layers.spare_stage(), size: self.layers.size_below() };
@@ -64,7 +65,8 @@ impl FileCore {
         outputs.extend(self.older.take_if(|_| is_final).map(ReplacedContents::forget));
     }
 
-    /// Creates a draft that restores the older contents. Returns whether a preview had replaced them.
+    /// Creates a draft that restores the file's older contents. Returns whether a provisional version
+    /// (preview) had replaced them.
     pub(super) fn restore_older(&mut self, outputs: &mut Vec<Output>) -> bool {
         let Some(ReplacedContents { stage, size }) = self.older.take() else { return false };
         self.layers.resize(0);

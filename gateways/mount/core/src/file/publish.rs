@@ -15,14 +15,14 @@ use super::draft::{Draft, Origin, Part, Source, StageId, parts};
 use super::plan::{Contents, Plan};
 use crate::errno::Errno;
 
-/// Limits on republishing a slowly growing log: the average copy rate and, below, the minimum interval.
-/// Without sharing, each publication copies the whole log, and the previous version takes up space for as
-/// long as history is kept.
+/// Limits on republishing a slowly growing log: the average copy rate and, below, the minimum interval. If
+/// versions cannot share data, each publication copies the whole log, and the previous version takes up space
+/// for as long as history is kept.
 const LOG_BYTES_PER_SECOND: u64 = 16 << 10;
 const LOGS_EVERY_MIN: Duration = Duration::from_secs(60);
 
-/// Maximum number of pieces in one draft. Beyond this, further writes fail as if the staging directory were
-/// full.
+/// Maximum number of separate written ranges (pieces) in one draft. Beyond this, further writes fail as if
+/// the staging directory were full.
 const PIECES_MAX: usize = 1 << 20;
 
 /// A version of a file that is stored in the cluster.
@@ -46,17 +46,18 @@ pub struct Publication {
 /// Where the bytes of a write go.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Target {
-    /// This stage, at the same offset as in the file.
+    /// The bytes go to this staging file, at the same offset as in the file.
     Stage(StageId),
-    /// A new stream writer, which first receives all of the file before the write. Any gap between the end of
-    /// the file and the write is zeros.
+    /// The bytes go to a new stream writer, which first receives the file's contents up to the write's
+    /// offset. Any gap between the end of the file and that offset is zeros.
     NewStream,
-    /// The existing stream writer, which first receives the data between its current end and the write.
+    /// The bytes go to the existing stream writer, which first receives the data between its current position
+    /// and the write's offset.
     Stream,
 }
 
-/// Conditions under which a stream may start. Each stream uses a lot of memory, and a write or read before
-/// its end makes everything streamed so far a wasted copy.
+/// Conditions under which a file may start to be streamed to the cluster. Each stream uses a lot of memory,
+/// and a write or read in the part that was already streamed makes all that data a wasted copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Streams {
     None,
@@ -84,7 +85,7 @@ enum StreamWriterState {
     None,
     /// The streamed data belongs to the current draft.
     Open,
-    /// The streamed data belongs to the sealed draft, which is being published.
+    /// The streamed data belongs to the draft that is being published (the sealed draft).
     Sealed,
     /// The writer has failed, and the data handed to it is lost.
     Lost(Errno),
@@ -98,7 +99,7 @@ struct Sealed {
     rebased: u32,
 }
 
-/// The published version of a file, and the drafts on it.
+/// The published version of a file, and the unpublished changes (drafts) on top of it.
 #[derive(Debug)]
 pub(crate) struct Layers {
     base: Option<Version>,
@@ -109,13 +110,13 @@ pub(crate) struct Layers {
     stream: StreamWriterState,
     /// Number of bytes handed to the stream writer.
     streamed: u64,
-    /// Whether the streamed bytes no longer match the start of the file, so that the stream can only be
-    /// settled.
+    /// Whether the streamed bytes no longer match the start of the file. If so, the stream cannot be
+    /// published, and can only be turned into a readable, unnamed version (settled).
     is_stream_stale: bool,
     /// Whether the stream's publication was refused. The writer can retry it, but accepts no more bytes.
     is_stream_ended: bool,
-    /// The stage that receives the draft's writes. Only in this stage is every byte at the same offset as in
-    /// the file.
+    /// The staging file (stage) that receives the draft's writes. Only in this stage is every byte at the
+    /// same offset as in the file.
     stage: StageId,
     unused: StageId,
     /// Stages that may contain data.
@@ -182,8 +183,8 @@ impl Layers {
         self.draft.only_appends() && self.sealed.as_ref().is_none_or(|sealed| sealed.draft.only_appends())
     }
 
-    /// Returns whether a log should be copied again, `since` after the last copy: either it has grown by a
-    /// quarter, or enough time has passed for its size.
+    /// Returns whether a log file should be republished as a full copy: either it has grown by a quarter, or
+    /// enough time has passed for its size. `since` is the time since the last copy.
     pub fn is_worth_a_copy(&self, since: Duration) -> bool {
         let has_grown = self.size().saturating_sub(self.copied) >= self.copied / 4;
         let pause = Duration::from_secs(self.size() / LOG_BYTES_PER_SECOND);
@@ -283,8 +284,8 @@ impl Layers {
         is_abandoned
     }
 
-    /// Checks whether a range from `start` on can refer to another version. Returns the stage to use if that
-    /// version does not have one yet.
+    /// Checks whether a range from `start` on can share the bytes of another version. Returns the stage id to
+    /// use for that version, if it does not have one yet.
     pub fn prepare_borrow(&self, start: u64) -> Result<StageId, Unready> {
         self.target(start, Streams::None, 0).map(|_| self.unused)
     }
@@ -319,7 +320,7 @@ impl Layers {
         self.stream = StreamWriterState::Lost(errno);
     }
 
-    /// Seals the draft for publication. Later changes go into a new draft.
+    /// Freezes the current draft for publication. Later changes go into a new draft.
     pub fn seal(&mut self) {
         self.copied = self.draft.size();
         let next = Draft::on(self.draft.size());
@@ -368,7 +369,8 @@ impl Layers {
         let Some(sealed) = &mut self.sealed else { return 0 };
         sealed.rebased += 1;
         let rebased = sealed.rebased;
-        // The writer was given the rest of the file for the publication.
+        // The attempted publication gave the rest of the file to the stream writer, so the stream is stale if
+        // there was any such rest.
         self.is_stream_stale |= sealed.draft.size() != self.streamed;
         if let Some(newest) = newest {
             self.base = Some(newest);
@@ -393,7 +395,7 @@ impl Layers {
         is_clean
     }
 
-    /// Merges the sealed draft, which was not published, with the newer one.
+    /// Merges the draft whose publication failed (the sealed draft) with the newer draft.
     pub fn reopen(&mut self) {
         let Some(sealed) = self.sealed.take() else { return };
         let newer = std::mem::replace(&mut self.draft, Draft::on(0));
@@ -409,8 +411,8 @@ impl Layers {
         matches!(self.stream, StreamWriterState::Open | StreamWriterState::Lost(_))
     }
 
-    /// Returns the stage to settle the stream into, if the stream no longer matches the start of the draft
-    /// and its writer therefore cannot finish the file.
+    /// Returns the stage into which the streamed data must be moved, if that data no longer matches the start
+    /// of the draft and the stream writer therefore cannot finish the file.
     pub fn stale_stream(&self) -> Option<StageId> {
         let is_stale =
             self.stream == StreamWriterState::Open && self.is_stream_stale && self.draft.uses_stream();
@@ -418,12 +420,13 @@ impl Layers {
     }
 
     /// Discards the draft. Returns the contents that the file would have had, if they can be assembled and
-    /// include new bytes. `is_on_preview` is set if the underlying version is a preview, which has new bytes
-    /// itself.
+    /// include new bytes. `is_on_preview` is set if the underlying version is provisional (a preview), and so
+    /// has new bytes itself.
     pub fn discard(&mut self, is_on_preview: bool) -> Option<Contents> {
         let size = self.size_below();
         let draft = std::mem::replace(&mut self.draft, Draft::on(size));
-        // While a sealed draft exists, the version that this draft applies to is not known yet.
+        // While an earlier draft is being published (is sealed), the version that this draft applies to is
+        // not known yet.
         let contents = if self.sealed.is_none() && (draft.has_bytes() || is_on_preview) {
             self.contents(&draft).ok()
         } else {

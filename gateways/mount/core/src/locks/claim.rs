@@ -17,9 +17,10 @@ pub(super) struct ClusterLockClaim {
     /// Ranges that the shard may have recorded for this mount, including ones being returned and ones
     /// requested without a reply.
     recorded: Ranges,
-    /// Whether ranges have been removed from `usable` since the last publication started.
+    /// Whether pending writes must be published, because ranges have been removed from `usable` since the
+    /// last publication started.
     must_publish: bool,
-    /// Requests that may be in the shard's queue, and when each is sent again.
+    /// Lock requests that may be in the shard's queue, and when each is due to be sent again.
     queued: BTreeMap<(LockAction, Range), Duration>,
     /// Ranges that other hosts wait for. `tried` has the ranges that they try to lock without waiting.
     pub wanted: BTreeSet<Range>,
@@ -35,8 +36,8 @@ impl ClusterLockClaim {
         self.recorded.is_empty() && self.queued.is_empty()
     }
 
-    /// Returns the next range to acquire in order to grant `range`. A shared request excludes ranges that are
-    /// already held, because it would downgrade them.
+    /// Returns the next range to acquire from the shard in order to grant `range` to a program. A request for
+    /// a shared lock excludes ranges that the mount already holds, because it would downgrade them.
     pub fn lack(&self, range: Range) -> Option<Range> {
         let range = range.in_cluster();
         self.usable.lack(range).map(|part| if range.mode == Mode::Shared { part } else { range })
@@ -59,21 +60,22 @@ impl ClusterLockClaim {
         !self.wanted.is_empty() || !self.tried.is_empty()
     }
 
-    /// Drops the demands of other hosts that no longer conflict with this mount's ranges.
+    /// Forgets the lock requests of other hosts that no longer conflict with this mount's ranges.
     pub fn forget_met_demands(&mut self) {
         for demands in [&mut self.wanted, &mut self.tried] {
             demands.retain(|range| self.usable.conflict(*range).is_some());
         }
     }
 
-    /// Starts returning all ranges except `used`.
+    /// Starts returning all locked ranges to the shard, except the ones in `used`.
     pub fn shrink(&mut self, used: impl Iterator<Item = Range>) {
         let before = std::mem::take(&mut self.usable);
         used.for_each(|range| self.usable.raise(range.in_cluster()));
         self.must_publish |= self.usable != before;
     }
 
-    /// Returns the next job for giving ranges back: first publish, then release the ranges (MT-14).
+    /// Returns the next job for returning locked ranges to the shard: first publish pending writes, then
+    /// release the ranges (MT-14).
     pub fn give_back(&self) -> Option<Job> {
         if self.must_publish {
             return Some(Job::Publish);

@@ -8,9 +8,10 @@ use bytes::Bytes;
 
 use crate::request::NameInDir;
 
-/// Journals come first, so that they are published before what they protect.
+/// Name suffixes of a database's related files. Journals come first, so that they are published before the
+/// files that they protect.
 const SUFFIXES: [&str; 7] = ["-journal", "-wal", ".wal", "-shm", "-lock", ".lock", ""];
-/// LMDB's names.
+/// The names of LMDB's lock file and data file.
 const LOCK_MDB: &[u8] = b"lock.mdb";
 const DATA_MDB: &[u8] = b"data.mdb";
 

@@ -15,9 +15,11 @@ use crate::{Errno, NodeId, RequestId};
 
 /// Maximum number of ranges that programs on this host may have locked in one file.
 const RANGES_MAX: usize = 16_384;
-/// Maximum number of unused ranges that the mount keeps, because the shard can store only a few.
+/// Maximum number of ranges that the mount keeps locked in the cluster although no program uses them. The
+/// shard can store only a few.
 const UNUSED_RANGES_MAX: usize = 16;
-/// How long a non-blocking call waits for another host to say whether it uses a range. That host may be dead.
+/// How long a non-blocking lock call waits for another host to say whether it uses a range. The wait is
+/// limited because that host may have crashed.
 const TRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay after a failed job.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -30,18 +32,20 @@ struct PendingLockCall {
     call: LockCall,
     /// When the shard first queued this call's request.
     queued_at: Option<Duration>,
-    /// Whether the cluster has granted this call's range. The range is then kept until the call is answered.
+    /// Whether the cluster has granted this call's range. The mount then does not return the range until the
+    /// call is answered.
     has_turn: bool,
     /// Whether the calling program has received a signal, which the kernel reports only once.
     is_interrupted: bool,
 }
 
 impl PendingLockCall {
-    /// Returns the request that the cluster must grant first. A test call also acquires the range, since that
-    /// is the only way to tell whether another host merely keeps it or uses it.
+    /// Returns the lock request that the cluster must grant before this call can be answered. A test call
+    /// also acquires the range, since that is the only way to tell whether a program on another host uses the
+    /// range, or that host's mount has merely cached the lock.
     fn request(&self, claim: &ClusterLockClaim) -> Option<(LockAction, Range)> {
-        // Never wait for a shared-memory lock: the program would mistake what another host left there for
-        // initialised memory.
+        // Never wait for a lock that guards shared memory: the program would mistake what another host left
+        // in the file for initialised memory.
         let waits = self.call.action == Action::Wait && self.call.range.mode != Mode::SharedHere;
         Some((if waits { LockAction::Wait } else { LockAction::Try }, claim.lack(self.call.range)?))
     }
@@ -61,8 +65,8 @@ enum LeaseLossStep {
     Discard {
         was_locked: bool,
     },
-    /// Wait for the former holders to unlock or close. Until then the ended lease is kept, so that it fences
-    /// their writes.
+    /// Wait for the former lock holders to unlock or close the file. Until then the mount keeps using the
+    /// expired lease, so that their writes are fenced.
     Drain,
     Leave,
 }
@@ -78,7 +82,7 @@ pub(super) struct FileLockState {
     /// The node that shows everything written under earlier locks. A file has several nodes while programs
     /// read older versions.
     fresh: Option<NodeId>,
-    /// The latest grant that has not been followed by a refresh.
+    /// The number of the cluster's latest lock grant, if the file has not been refreshed since that grant.
     grant: Option<u64>,
     loss: Option<LeaseLossStep>,
     kept_until: Option<Duration>,
@@ -199,7 +203,8 @@ impl FileLockState {
             let granted = self.waiters.iter().filter(|waiter| waiter.has_turn);
             self.claim.shrink(self.holders.ranges().chain(granted.map(|waiter| waiter.call.range)));
         }
-        // Another host's demand may arrive before the grant that it refers to.
+        // Do not forget other hosts' lock requests while a range is being acquired: such a request may arrive
+        // before the grant that it conflicts with.
         if !matches!(self.job, Some(Job::Take(..))) {
             self.claim.forget_met_demands();
         }
@@ -266,7 +271,8 @@ impl FileLockState {
     fn begin_job(&mut self) {
         self.job = match self.loss {
             Some(LeaseLossStep::Discard { was_locked }) => Some(Job::Discard { was_locked }),
-            // The former holders may have opened and written other files of the family in the meantime.
+            // Discard again, because the former lock holders may have opened and written related files, such
+            // as a journal, in the meantime.
             Some(LeaseLossStep::Drain) => {
                 (self.holders.count() == 0).then_some(Job::Discard { was_locked: false })
             }
@@ -275,7 +281,8 @@ impl FileLockState {
         };
         let Some(job) = self.job else { return };
         if let Job::Refresh { node, .. } = job {
-            // An unlock through another node may undo this before the job ends.
+            // Mark the node as up to date now, so that an unlock through another node can clear the mark
+            // before the job ends.
             self.fresh = Some(node);
         }
         self.claim.begin(job, self.now);

@@ -13,7 +13,8 @@ use crate::NodeId;
 
 #[derive(Debug)]
 struct LocalLockHolder {
-    /// The owner's latest call. The owner's locks end at the latest when that call's handle is released.
+    /// The lock owner's latest call. The owner's locks are dropped, at the latest, when that call's handle is
+    /// released.
     call: LockCall,
     ranges: Ranges,
 }
@@ -26,7 +27,8 @@ impl LockCall {
     }
 }
 
-/// Owners that have a lock, or whose latest call was a probe.
+/// The lock owners on this host that have a lock, or whose latest call may have checked whether they are the
+/// first user of shared memory (a probe).
 #[derive(Debug, Default)]
 pub(super) struct LocalLockHolders(BTreeMap<LockOwner, LocalLockHolder>);
 
@@ -59,7 +61,7 @@ impl LocalLockHolders {
         })
     }
 
-    /// Records an incoming call, and returns it with the mode that it needs.
+    /// Records an incoming lock call, and returns the call with the lock mode that it needs.
     pub fn note(&mut self, mut call: LockCall) -> LockCall {
         if let Some(LocalLockHolder { call: before, .. }) = self.0.get(&call.owner)
             && before.is_probe()
@@ -91,7 +93,8 @@ impl LocalLockHolders {
         }
     }
 
-    /// Ends all locks of the owners whose latest call `is_closed`. Returns their nodes.
+    /// Releases all locks of the owners whose latest call matches `is_closed`. Returns the nodes of those
+    /// calls.
     pub fn close(&mut self, is_closed: impl Fn(&LockCall) -> bool) -> Vec<NodeId> {
         self.0
             .extract_if(.., |_, holder| is_closed(&holder.call))

@@ -47,8 +47,8 @@ impl Names {
         Ok(RequestStep::Ask(Call::SetAcl { inode, change }))
     }
 
-    /// Returns the mode that remains after the change. As with `chmod`, the setgid bit is kept only for
-    /// members of the inode's group.
+    /// Returns the inode's mode after an ACL change. As with `chmod`, the setgid bit is kept only if the
+    /// caller is a member of the inode's group.
     fn mode_kept_by(&self, groups: &Groups, attributes: &Attributes) -> u32 {
         let keeps_setgid = match groups {
             Groups::All => true,
@@ -66,10 +66,11 @@ impl Names {
         self.changes += 1;
         let node = self.nodes.get_mut(id).ok_or(Errno::STALE)?;
         if node.inode() != *inode {
-            // The file was saved in the meantime, or programs have its previous version open.
+            // Repeat the change on the node's version, which differs: either the file was saved in the
+            // meantime, or programs have its previous version open.
             return Ok(RequestStep::Ask(Call::SetAcl { inode: node.inode(), change: change.clone() }));
         }
-        // The task of a file that is open for writing has reported the change already.
+        // If the file is open for writing, its writer task has already reported the change.
         if node.written.is_none() {
             let changed = change.set.as_ref().map(|(name, _)| name).or(change.remove.as_ref());
             node.xattrs.retain(|(name, _)| Some(name) != changed);

@@ -16,8 +16,8 @@ impl Names {
         self.follow_written(id);
         let node = self.nodes.get(id).ok_or(Errno::STALE)?;
         let is_known_here = is_special(node.inode()) || node.written.is_some();
-        // The kernel asks again for attributes that it has just received: to get the birth time, and after
-        // each read.
+        // Reuse unexpired attributes, because the kernel asks again for ones that it has just received: to
+        // get the birth time, and after each read.
         let known_for = node.known_until.saturating_sub(self.now);
         if (!is_known_here && known_for.is_zero()) || self.nodes.must_recount(node) {
             return Ok(RequestStep::Ask(Call::Stat { view: node.view, inode: node.inode() }));
@@ -32,9 +32,9 @@ impl Names {
         let found = match answer {
             Ok(Answer::Found(found)) => found,
             Ok(_) => return Err(Errno::IO),
-            // The inode was purged, or was a placeholder. An open file keeps its attributes. So does an empty
-            // file, because otherwise its open could not be retried (`contested`). For other files, the
-            // kernel looks the path up again.
+            // The inode was purged, or was a placeholder. An open file keeps its cached attributes. An empty
+            // file keeps them too, because otherwise its open could not be retried (`lock_files`). For other
+            // files, the kernel looks the path up again.
             Err(Errno::NOENT)
                 if self.nodes.get(id).is_some_and(|node| {
                     (node.handles > 0 || node.attributes.size == 0) && node.attributes.is_file()
@@ -100,11 +100,12 @@ impl Names {
         self.changes += 1;
         let node = self.nodes.get_mut(id).ok_or(Errno::STALE)?;
         if node.inode() != *inode {
-            // Either the file was saved in the meantime with the old attributes, or programs have the
-            // previous version open and see its attributes.
+            // Repeat the change on the node's version, which differs. Either the file was saved in the
+            // meantime with the old attributes, or programs have the previous version open and see its
+            // attributes.
             return Ok(RequestStep::Ask(Call::SetAttributes { inode: node.inode(), changes: *changes }));
         }
-        // If the file is being written, its task has already reported the change.
+        // If the file is being written, its writer task has already reported the change.
         if node.written.is_none() {
             changes.apply(&mut node.attributes, done_at);
             // Only the cluster knows the exact change time, so the next stat must ask it.

@@ -60,8 +60,8 @@ impl Names {
         NameInDir { directory: self.nodes.root_inode(), name: Bytes::from_static(EGGS_NAME) }
     }
 
-    /// Replies with the virtual `.eggs`, used while no real one exists. It has the permissions of the root,
-    /// in which it would be created.
+    /// Replies with the virtual `.eggs` directory, which is used while no real one exists. The virtual
+    /// directory has the permissions of the root, in which the real one would be created.
     pub(super) fn eggs(&mut self, asked: u64) -> RequestStep {
         let InodeInfo { attributes, mut xattrs } = self.nodes.root();
         xattrs.retain(|(name, _)| is_acl(name));
@@ -111,7 +111,8 @@ impl Names {
 
     /// Points the `.eggs` node at the newly created real directory, and restarts the request.
     pub(super) fn have_made_eggs(&mut self, question: &Question, answer: Outcome) -> Decision {
-        // Another program created it first, or the root is gone. The kernel looks the path up again.
+        // Another program created `.eggs` first, or the root is gone. ESTALE makes the kernel look the path
+        // up again.
         let is_outdated = |errno| errno == Errno::EXIST || errno == Errno::NOENT;
         let answer = answer.map_err(|errno| if is_outdated(errno) { Errno::STALE } else { errno })?;
         let (Answer::Made { inode, .. }, Call::MakeEggs { place, .. }) = (answer, &question.call) else {

@@ -26,12 +26,12 @@ pub struct FileObservation {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum HandleCheck {
     Nothing,
-    /// The file is being written in this directory, which must be below the root.
+    /// The file is being written in this directory. Check that the directory is below the mount's root.
     Inside(InodeId),
-    /// The directory must be below the root and have a node.
+    /// Check that the directory is below the mount's root and has a node.
     Directory(InodeId),
-    /// The file must be below the root and have a node for its newest version. `None` means that only the
-    /// shell knows where the file was.
+    /// Check that the file is below the mount's root and has a node for its newest version. `None` means that
+    /// only the I/O shell knows where the file was last seen.
     File(Option<FileObservation>),
 }
 
@@ -71,14 +71,14 @@ impl Names {
         HandleCheck::File(node.name().map(|name| FileObservation { node: id, identity, name: name.clone() }))
     }
 
-    /// Counts a lookup, so that the node survives if the kernel forgets it now. Returns false if the node
-    /// does not exist.
+    /// Increments a node's lookup count, so that the node survives if the kernel forgets it now. Returns
+    /// false if the node does not exist.
     pub fn borrow_node(&mut self, id: NodeId) -> bool {
         self.nodes.count_lookup(id);
         self.nodes.get(id).is_some()
     }
 
-    /// Returns the number of changes so far, for [`Names::found_again`].
+    /// Returns the number of changes made through this mount so far, for [`Names::found_again`].
     pub fn changes(&self) -> u64 {
         self.changes
     }
@@ -87,15 +87,15 @@ impl Names {
         self.nodes.get(id).map(super::nodes::KernelNode::inode)
     }
 
-    /// Records where a handle's file was found, like a lookup that started after `asked` changes. Returns the
-    /// file's node, with its lookup count incremented.
+    /// Records where the file of an NFS handle was found, like a lookup that started when the mount's change
+    /// counter was `asked`. Returns the file's node, with its lookup count incremented.
     pub fn found_again(&mut self, id: NodeId, name: NameInDir, found: InodeInfo, asked: u64) -> NodeId {
         if found.attributes.links.is_none() && self.is_as_asked(View::Now, &name, asked) {
             self.nodes.put(id, Some(name.clone()));
         }
         let id = self.seen((View::Now, name), found, asked, self.now).shown.node;
         if let Some(node) = self.nodes.get_mut(id) {
-            // The kernel does not retry an open by handle after ESTALE.
+            // Avoid refusing the next open with ESTALE, because the kernel does not retry an open by handle.
             node.has_news = false;
         }
         id

@@ -26,19 +26,19 @@ pub(super) struct Following {
     pub readers: BTreeSet<HandleId>,
     /// The handle that was opened last.
     pub last_opened: Option<HandleId>,
-    /// A version after which the file was rewritten or removed.
+    /// A version that cannot grow any more, because the file has since been rewritten or removed.
     superseded: Option<InodeId>,
     ask_at: Duration,
 }
 
-/// How a file is open.
+/// The version of a file that is open, and the handles that have it open.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OpenVersion {
     pub attributes: Attributes,
     /// Where the file was seen last.
     pub place: NameInDir,
     pub readers: Vec<HandleId>,
-    /// Whether the file is open for writing, in which case its task serves all handles.
+    /// Whether the file is open for writing, in which case its writer task serves all handles.
     pub is_written: bool,
     last_opened: Option<HandleId>,
 }
@@ -56,7 +56,8 @@ impl KernelNode {
 }
 
 impl Names {
-    /// Returns how a node is open, or `None` if it is not open or cannot have newer versions.
+    /// Returns a node's open version and its handles, or `None` if the node is not open or cannot have newer
+    /// versions.
     pub fn open_version(&self, id: NodeId) -> Option<OpenVersion> {
         let node = self.nodes.get(id).filter(|node| node.view == View::Now && !node.removed)?;
         let following = node.following.as_ref()?;
@@ -123,8 +124,8 @@ impl Names {
         true
     }
 
-    /// `stat` of a file that is open for writing never waits for the cluster, so it is followed in the
-    /// background.
+    /// Starts a background check for a newer version of a file that is open for writing. The check runs in
+    /// the background because `stat` of such a file never waits for the cluster.
     pub(super) fn follow_written(&mut self, id: NodeId) {
         let node = self.nodes.get_mut(id).filter(|node| node.written.is_some() && node.follows_growth());
         if let Some(following) = node.and_then(|node| node.following.as_mut())

@@ -13,7 +13,8 @@ use crate::numbers::{Incarnation, NodeId, number};
 use crate::request::{NameInDir, Request};
 
 impl Names {
-    /// Sets this process's incarnation. Must be called before the first step.
+    /// Sets how many processes served this mount before this one (the incarnation). Must be called before the
+    /// first step.
     pub fn begin_incarnation(&mut self, incarnation: Incarnation) {
         (self.incarnation, self.last_handle) = (incarnation, incarnation.first());
         self.nodes.begin_incarnation(incarnation);
@@ -25,7 +26,7 @@ impl Names {
         self.nodes.set_inode(NodeId::ROOT, InodeId::NULL);
     }
 
-    /// Returns the directories in a request that only an earlier process knew. The shell should
+    /// Returns the directories in a request that only an earlier mount process knew. The I/O shell should
     /// [`adopt`](Names::adopt) them first.
     pub fn unknown_directories(&self, request: &Request) -> Vec<(NodeId, View, InodeId)> {
         let target = if let Request::Rename { to, .. } = request { Some(to.0) } else { None };
@@ -34,8 +35,8 @@ impl Names {
         unknown.filter_map(|node| Some((node, self.settings.view, node.directory()?))).collect()
     }
 
-    /// Records a request about a file that only an earlier process knew. The request is refused, and the
-    /// kernel looks the name up again.
+    /// Records a request about a file that only an earlier mount process knew. The request is refused, and
+    /// the kernel looks the name up again.
     pub(super) fn note_former_file(&mut self, request: &Request) {
         let is_former = |node: &NodeId| self.nodes.get(*node).is_none() && node.directory().is_none();
         if self.incarnation != Incarnation::default() {
@@ -43,9 +44,10 @@ impl Names {
         }
     }
 
-    /// Handles the kernel forgetting lookups. The kernel gives no generation, and for a file from an earlier
-    /// process only the last lookup came from this process. Subtracting all of them could drop the node that
-    /// now has the number, before the kernel has opened it.
+    /// Handles the kernel's notice that it has forgotten `count` lookups of a node. The notice has no
+    /// generation, and for a file from an earlier mount process, only the last lookup came from this process.
+    /// Subtracting all the lookups could drop the node that now has the same number, before the kernel has
+    /// opened it.
     pub(super) fn forgotten(&mut self, node: NodeId, count: u64) {
         let count = if self.former_files.remove(&node) { 1 } else { count };
         self.nodes.forget(node, count);
@@ -56,8 +58,8 @@ impl Names {
         self.nodes.of_inode(View::Now, directory).is_some()
     }
 
-    /// Creates a node from the cluster's metadata for an inherited directory or one of its ancestors. `place`
-    /// is its location, if known.
+    /// Creates a node from the cluster's metadata for a directory that the kernel got from an earlier mount
+    /// process, or for one of its ancestors. `place` is the directory's parent and name, if known.
     pub fn adopt(&mut self, found: InodeInfo, place: Option<NameInDir>) {
         self.nodes.adopt(number(found.attributes.inode, 0), found, place);
     }

@@ -1,8 +1,9 @@
 //! Hard links: link(2), and files that have several names.
 //!
-//! The node of such a file is located at its name in the anchor (ADR 0044), whichever name it was found by.
-//! All names therefore share one node, and opens and writes continue when a name is removed. An open does not
-//! say which name was used, so the kernel must not cache these names.
+//! The node of a hard-linked file is recorded under the file's name in its hidden directory (anchor; ADR
+//! 0044), whichever name it was found by. All names therefore share one node, and opens and writes continue
+//! when a name is removed. An open does not say which name was used, so the kernel must not cache these
+//! names.
 
 use std::time::Duration;
 
@@ -46,8 +47,9 @@ impl Names {
         Ok(RequestStep::Reply(Reply::Entry(entry)))
     }
 
-    /// Leaves the node where it is, as if another host had made the link. The kernel caches nothing of the
-    /// reply, so the next request finds the anchor, or a plain file if the old name is gone by then.
+    /// Completes the first hard link of a closed file. The node keeps its recorded location, as if another
+    /// host had made the link. The kernel caches nothing of the reply, so the next request finds the file's
+    /// hidden directory (anchor), or a plain file if the old name is gone by then.
     fn have_linked_plain_file(
         &mut self,
         id: NodeId,
@@ -83,7 +85,7 @@ impl Names {
     }
 
     /// Returns whether the kernel has the file open. The node's handle count is not enough: it includes a
-    /// handle until its release is done, which may be after the program's next call.
+    /// closed handle until the handle's release is done, which may be after the program's next call.
     fn is_open_in_kernel(&self, id: NodeId) -> bool {
         self.nodes.get(id).is_some_and(|node| node.handles > 0) && self.open_files().any(|open| open == id)
     }
@@ -104,7 +106,7 @@ impl Names {
         {
             self.move_to_anchor(id, links);
         }
-        // Another file may have had the name.
+        // If another file's node is recorded under this name, that record is outdated.
         if let Some(other) = self.nodes.at(view, &name).filter(|_| self.is_as_asked(view, &name, asked)) {
             self.nodes.put(other, None);
         }
@@ -114,7 +116,8 @@ impl Names {
         Entry { believed: if view == View::Now { Duration::ZERO } else { entry.believed }, ..entry }
     }
 
-    /// Moves a node to its anchor, because the file has gained its first hard link since the node was found.
+    /// Records a node under its file's hidden directory (anchor), because the file has gained its first hard
+    /// link since the node was found.
     pub fn move_to_anchor(&mut self, id: NodeId, links: Links) {
         let Some(node) = self.nodes.get_mut(id) else { return };
         let Some(name) = node.place.clone().filter(|place| !place.directory.is_anchor()) else { return };

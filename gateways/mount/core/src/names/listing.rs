@@ -28,7 +28,7 @@ use crate::request::{
 
 /// A listing remembers the name of one entry in this many.
 const REMEMBERED_NAME_INTERVAL: u64 = 256;
-/// `.` and `..`, and the number of the first entry after them.
+/// The entries `.` and `..`, and the number of the first entry after them.
 const DOTS: [&[u8]; 2] = [b".", b".."];
 pub(super) const FIRST: u64 = DOTS.len() as u64;
 /// Size of an entry in a reply, excluding its name, without and with attributes. Each entry is padded to
@@ -36,8 +36,8 @@ pub(super) const FIRST: u64 = DOTS.len() as u64;
 const ENTRY_BYTES: usize = 24;
 const ENTRY_PLUS_BYTES: usize = 152;
 const WORD: usize = 8;
-/// If a directory is being removed, a listing shows its names as of the open for this long after the open.
-/// Later they would be too stale.
+/// For this long after a directory was opened, a listing shows the names as of the open if the directory is
+/// being removed. Later, those names would be too stale.
 const AS_OPENED_FOR: Duration = Duration::from_secs(10);
 
 /// The space left in a reply.
@@ -70,7 +70,7 @@ pub(super) struct DirHandleListing {
     directory: InodeId,
     opened_at: Duration,
     page: Page,
-    /// How long before the listing started its page was prefetched ([`super::walk`]).
+    /// If the page was prefetched, how old it was when the listing started ([`super::walk`]).
     pub age: Duration,
     /// The number of the page's first entry.
     first: u64,
@@ -80,7 +80,7 @@ pub(super) struct DirHandleListing {
     known_until: Duration,
     /// The mount's change counter when the page was requested.
     asked: u64,
-    /// Names by their numbers.
+    /// The names that the listing remembers so that it can resume, keyed by entry number.
     remembered: BTreeMap<u64, Bytes>,
     /// For `.eggs/snapshots`, the targets of the page's names.
     snapshots: BTreeMap<Bytes, Past>,
@@ -238,8 +238,8 @@ impl Names {
         }))
     }
 
-    /// Replies from the cached listing. The kernel always wants attributes in its first request. That request
-    /// gets only `.` and `..`, so that the next one reveals whether the program needs attributes.
+    /// Replies from the cached listing. The kernel's first request always asks for attributes, so it gets
+    /// only `.` and `..`. The next request then reveals whether the program really needs attributes.
     fn list_kept(&mut self, handle: HandleId, wanted: Wanted) -> Decision {
         let listing = self.listings.get(&handle).ok_or(Errno::BADF)?;
         let mut names = Vec::new();
@@ -298,8 +298,8 @@ impl Names {
                 if ended || !names.is_empty() {
                     return Ok(RequestStep::Reply(Reply::Names(names)));
                 }
-                // All remaining entries of the page are gone. An empty reply would signal the end of the
-                // directory.
+                // All remaining entries of the page have been deleted. Fetch the next page, because an empty
+                // reply would signal the end of the directory.
                 self.listings.get(&handle).ok_or(Errno::BADF)?.before(end)
             }
         };
@@ -317,7 +317,7 @@ impl Names {
         if self.directory(listing.node)?.1 != listing.directory {
             return self.list(handle, wanted);
         }
-        // The C library would treat ENOENT as the end of the directory.
+        // Return ESTALE instead of ENOENT, which the C library would treat as the end of the directory.
         let answer = answer.map_err(stale_if_gone)?;
         let (view, first, plus, page) = match (&question.call, answer) {
             (Call::List { view, first, plus, .. }, Answer::Page(page)) => (view, first, plus, page),
@@ -337,7 +337,8 @@ impl Names {
         }
         self.small_files.have_listed(listing.directory, *first, &page);
         listing.load(*first, page, *plus);
-        // A prefetched page may be older than the stamp.
+        // Do not cache a listing from a prefetched page, which may be older than the directory times that
+        // would validate it.
         let is_whole = listing.page.ended && *view == View::Now && listing.age.is_zero();
         if let Some(gathered) =
             listing.gathered.take_if(|_| is_whole || *view != View::Now).filter(|_| is_whole)

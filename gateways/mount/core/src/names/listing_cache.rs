@@ -55,7 +55,7 @@ impl PartialCachedListing {
         self.1.truncate(at);
         self.1.extend(page.iter().map(|Listed { name, inode, found }| {
             let identity = found.as_ref().map_or(0, |found| found.attributes.identity);
-            // Copy the name, because it shares the buffer of its whole page.
+            // Copy the name, because the original would keep the buffer of its whole page in memory.
             CachedListingEntry {
                 name: Bytes::copy_from_slice(name),
                 inode: *inode,
@@ -74,8 +74,8 @@ impl LargeListingCache {
         self.0.iter().any(|(stamp, _)| stamp.0 == directory)
     }
 
-    /// Returns the cached names of a directory whose current stamp is `now`. Outdated listings of that
-    /// directory are dropped.
+    /// Returns the cached names of the directory whose inode and current times are in `now`. Outdated
+    /// listings of that directory are dropped.
     pub fn get(&mut self, now: DirChangeStamp) -> Option<Arc<[CachedListingEntry]>> {
         self.0.retain(|(stamp, _)| stamp.0 != now.0 || *stamp == now);
         self.0.iter().find(|(stamp, _)| *stamp == now).map(|(_, entries)| Arc::clone(entries))

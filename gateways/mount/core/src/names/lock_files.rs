@@ -35,7 +35,7 @@ impl Names {
         self.begin_open(id, handle, true);
         let mut file = self.nodes.writable(id).ok_or(Errno::STALE)?;
         if file.first == handle {
-            // The file's task needs a name, even one that the file has just lost.
+            // The file's writer task needs a name, even one that the file has just lost.
             file.place.get_or_insert_with(|| place.clone());
         }
         Ok(RequestStep::Ask(Call::Write { file, handle, how, is_new: false }))

@@ -22,7 +22,8 @@ use crate::request::{HandleId, NameInDir};
 pub(super) struct Locked {
     /// Whether the kernel forwards lock calls to the mount.
     pub is_on: bool,
-    /// The change counter at the last grant. Answers to requests sent before that are not cached.
+    /// The mount's change counter when the cluster last granted a lock. Answers to requests sent before that
+    /// are not cached.
     pub granted: u64,
 }
 
@@ -73,7 +74,8 @@ impl Names {
     pub fn lockable(&self, id: NodeId) -> Option<Lockable> {
         let node = self.nodes.get(id)?;
         let is_present = node.view == View::Now;
-        // Historical nodes have numbers that never collide with an identity.
+        // A historical file is locked by its node number, which never collides with the identity of a current
+        // file.
         let identity = if is_present { node.attributes.identity } else { id.0 };
         let name = node.name().or_else(|| node.former_place());
         Some(Lockable {
@@ -84,8 +86,8 @@ impl Names {
         })
     }
 
-    /// Returns the lockable file behind a handle. A file with hard links belongs to the family of the name by
-    /// which the handle was opened.
+    /// Returns the lockable file behind a handle. For a file with hard links, the name by which the handle
+    /// was opened determines which related files (its family) the lock also covers.
     pub fn lockable_through(&self, id: NodeId, handle: HandleId) -> Option<Lockable> {
         let file = self.lockable(id)?;
         let link = self.opened.get(&handle).and_then(|open| open.link.as_ref());
@@ -96,7 +98,7 @@ impl Names {
         self.opened.get(&handle).is_some_and(|open| !open.writes)
     }
 
-    /// Returns the files of a family that are open or not yet published.
+    /// Returns the files in a group of related files (a family) that are open or not yet published.
     pub fn open_members(&self, family: &Family) -> Vec<NodeId> {
         let nodes = family.members().filter_map(|place| self.nodes.called(&place));
         let displaced = self.open_files().filter(|id| {
@@ -113,12 +115,13 @@ impl Names {
             .collect()
     }
 
-    /// Returns the most recent handle. Later opens get higher handles.
+    /// Returns the most recently allocated handle. Later opens get higher handle numbers.
     pub fn last_handle(&self) -> HandleId {
         HandleId(self.last_handle)
     }
 
-    /// Whether a file is open for writing, and already was when `last` was the last handle.
+    /// Returns whether a file is open for writing, and already was when `last` was the most recently
+    /// allocated handle.
     pub fn is_written_since(&self, id: NodeId, last: HandleId) -> bool {
         self.nodes.get(id).and_then(|node| node.written).is_some_and(|first| first <= last)
     }
@@ -132,8 +135,8 @@ impl Names {
         Some(self.nodes.get(self.nodes.called(place)?)?.inode())
     }
 
-    /// Records that another host has removed an open file. Programs that acquire its lock check for that in
-    /// `st_nlink`.
+    /// Records that another host has removed an open file. Programs that acquire a lock on the file read
+    /// `st_nlink` to detect such a removal.
     pub fn found_nowhere(&mut self, id: NodeId) {
         self.changes += 1;
         if let Some(node) = self.nodes.get_mut(id) {
@@ -162,7 +165,8 @@ impl Names {
         let doubt = |id| {
             let node = self.nodes.get_mut(id).filter(|node| node.view == View::Now)?;
             node.known_until = Duration::ZERO;
-            // The kernel's cache timeout starts only when it receives the reply.
+            // Allow twice the timeout, because the kernel's cache timeout starts only when it receives the
+            // reply.
             node.named_at.filter(|named_at| self.now < *named_at + 2 * believed)?;
             let (NameInDir { directory, name }, is_directory) =
                 (node.place.clone()?, node.attributes.is_directory());
@@ -171,8 +175,8 @@ impl Names {
         (named.into_iter().filter_map(doubt).collect(), believed)
     }
 
-    /// Records that the kernel keeps an invalidated directory cached, so that the next grant invalidates it
-    /// again. Returns `None` for the virtual directories of `.eggs`.
+    /// Records that the kernel keeps an invalidated directory cached, so that the next lock grant invalidates
+    /// it again. Returns `None` for the virtual directories of `.eggs`.
     pub fn keep_believing(&mut self, doubted: &Doubted) -> Option<BelievedDirectory> {
         let (_, directory) = self.directory(doubted.parent).ok()?;
         let place = NameInDir { directory, name: doubted.name.clone() };
@@ -182,8 +186,8 @@ impl Names {
         Some(BelievedDirectory { parent: doubted.parent, place, node, inode })
     }
 
-    /// Whether this mount has not moved or removed the directory since [`Names::keep_believing`], nor found
-    /// that another host has.
+    /// Returns whether the directory is still at its cached name: since [`Names::keep_believing`], this mount
+    /// has neither moved or removed it, nor found that another host has.
     pub fn is_still_believed(&self, directory: &BelievedDirectory) -> bool {
         self.nodes.at(View::Now, &directory.place) == Some(directory.node)
     }

@@ -20,7 +20,7 @@ impl Names {
             return step;
         }
         let place = NameInDir { directory, name: name.clone() };
-        // Outside the current view, the kernel caches names.
+        // Combine the lookup with an open only in the current view. In other views, the kernel caches names.
         let open = if view == View::Now { self.expect_open(thread, &place) } else { None };
         if view == View::Now
             && open.is_none()
@@ -120,12 +120,14 @@ impl Names {
         }
         match view {
             View::At(_) => self.ttl_for(view),
-            // Another host may close a file of this name now, and the next open must find it.
+            // Do not let the kernel cache a missing name: another host may create and close a file of this
+            // name now, and the next open must find it.
             View::Now | View::Dead => Duration::ZERO,
         }
     }
 
-    /// Whether a name was not changed through this mount since the cluster was asked.
+    /// Returns whether a name was not changed through this mount since the request to the cluster was sent,
+    /// when the change counter was `asked`.
     pub(super) fn is_as_asked(&self, view: View, place: &NameInDir, asked: u64) -> bool {
         view != View::Now || self.changed_names.is_as_asked(place, asked)
     }
@@ -176,10 +178,11 @@ impl Names {
             self.nodes.was_at(seen.id, place);
         }
         self.outputs.extend(self.nodes.too_many().into_iter().map(Output::Notice));
-        // A directory has one name, so the kernel moves it by itself. But while it looks a name up for a
-        // rename, it cannot take a directory away from another parent: the rename fails with ESTALE, and the
-        // kernel tries it once more. By then the old name must be gone. This does not help if a program is in
-        // the directory: the kernel keeps it under the old parent until a look-up without a rename.
+        // A directory has only one name, so the kernel normally moves its cached entry by itself. But during
+        // the lookup for a rename, the kernel cannot move a directory away from another parent: the rename
+        // fails with ESTALE and is retried once. The old name must be invalidated before that retry. This
+        // does not help if a program is in the directory: the kernel then keeps it under the old parent until
+        // a lookup that is not for a rename.
         let is_moved_by_kernel = |former: &NameInDir| view != View::Now || former.directory == found_in;
         let former =
             seen.former.filter(|former| !seen.attributes.is_directory() || !is_moved_by_kernel(former));

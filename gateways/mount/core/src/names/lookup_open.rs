@@ -85,7 +85,7 @@ impl Names {
         let is_last = |look_up: &&mut ThreadLookup| look_up.node.is_none() && look_up.place == *place;
         match self.look_ups.get_mut(&thread).filter(is_last) {
             Some(look_up) => (look_up.opens, look_up.node, look_up.open) = (false, Some(node), open),
-            // The program was killed meanwhile.
+            // The program was killed during the lookup, so close the handle that was opened for it.
             None => self.outputs.extend(open.map(|(_, handle)| Output::Close(handle))),
         }
     }
@@ -106,7 +106,8 @@ impl Names {
         let is_newest = self.nodes.get(id).is_some_and(|node| {
             let is_unchanged = node.inode() == version && node.written.is_none() && !node.has_news;
             let is_there = node.name() == Some(&look_up.place);
-            // A reply from just before the look-up may have reached the kernel after it.
+            // The name must not have been sent as cacheable just before this lookup, because that earlier
+            // reply may have reached the kernel after the lookup.
             is_unchanged
                 && is_there
                 && node.named_at.is_none_or(|named_at| named_at + OPEN_AFTER_LOOKUP_MAX < look_up.at)

@@ -28,7 +28,7 @@ const LOOKUPS_BEFORE_PREFETCH: u32 = 16;
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// How long a page may be used to answer lookups.
 const PAGE_TTL: Duration = Duration::from_millis(200);
-/// Maximum number of directories tracked at the same time and, below, of pages kept for each.
+/// Maximum number of directories tracked at the same time, and maximum number of prefetched pages for each.
 const DIRECTORIES_MAX: usize = 8;
 const PAGES_MAX: usize = 4;
 
@@ -48,7 +48,7 @@ struct PrefetchDirectory {
     pages: VecDeque<PrefetchedLookupPage>,
 }
 
-/// A page that was requested to look up one name.
+/// A page of a directory listing that was fetched during the lookup of one name.
 #[derive(Debug)]
 struct PrefetchedLookupPage {
     /// The page's entries, sorted by name.
@@ -110,8 +110,8 @@ impl LookupPrefetcher {
         }
     }
 
-    /// Drops a directory's pages, including an outstanding one, because newer information may contradict
-    /// them.
+    /// Drops a directory's prefetched pages, including one that has not arrived yet, because newer
+    /// information may contradict them.
     pub fn forget(&mut self, inode: InodeId) {
         if let Some(directory) = self.get(inode) {
             directory.pages.clear();
@@ -121,8 +121,8 @@ impl LookupPrefetcher {
 }
 
 impl Names {
-    /// Answers a lookup from a page, or requests a page. Returns `None` if the lookup should ask for its name
-    /// alone.
+    /// Answers a lookup from a prefetched page of its directory, or requests such a page. Returns `None` if
+    /// only the one name should be looked up in the cluster.
     pub(super) fn look_nearby(&mut self, place: &NameInDir, thread: u32) -> Option<Decision> {
         let answers_for = self.settings.believed.min(PAGE_TTL);
         for directory in &mut self.nearby.0 {
@@ -147,7 +147,8 @@ impl Names {
         asks.then(|| Ok(RequestStep::Ask(Call::Nearby { directory, after, asked_at: self.now })))
     }
 
-    /// Returns a page's entry for a name, unless newer information exists or the kernel has the name cached.
+    /// Returns the prefetched entry for a name, unless newer information exists or the kernel has the name
+    /// cached.
     fn known_nearby(&mut self, place: &NameInDir) -> Option<(InodeInfo, Duration, u64)> {
         let pages = &self.nearby.get(place.directory)?.pages;
         let (found, page) = pages
@@ -159,7 +160,8 @@ impl Names {
         let mut nodes = nodes.into_iter().flatten().filter_map(|node| self.nodes.get(node));
         let believed = self.settings.believed;
         let is_newest = asked >= self.nodes.last_forgotten_change()
-            // The lookup of a hard link is part of its open.
+            // Never answer for a hard link from a prefetched page, because the lookup of a hard link is part
+            // of its open.
 && found.attributes.links.is_none()
 && self.changed_names.is_as_asked(place, asked)
             && nodes.all(|node| {

@@ -76,7 +76,8 @@ impl Names {
         self.nodes.recount(self.changes);
         self.nodes.take_link(place);
         if let Some(node) = before.and_then(|id| self.nodes.get_mut(id)) {
-            // A look-up may have missed the name before this answer came.
+            // A lookup may have found the name missing, and so detached the node from it, before this answer
+            // arrived.
             node.removed |= node.place.is_none();
         }
         self.nodes.remove(View::Now, place);
@@ -119,7 +120,8 @@ impl Names {
         }
         match how {
             Renaming::Exchange => {
-                // Both leave their places first, or the second would find the first in its way.
+                // Detach both nodes from their names first. Otherwise the first node to move would displace
+                // the second.
                 [moved, other].into_iter().flatten().for_each(|node| self.nodes.put(node, None));
                 other.into_iter().for_each(|node| self.nodes.put(node, Some(from.clone())));
             }

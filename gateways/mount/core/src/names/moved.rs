@@ -24,15 +24,16 @@ const NODES_MAX: usize = 1024;
 
 #[derive(Debug, Default)]
 pub(super) struct RemoteRenameTracker {
-    /// When nodes were found under a new name that the kernel does not have yet.
+    /// For each node that was found under a new name that the kernel does not know yet, the time at which it
+    /// was found.
     nodes: BTreeMap<NodeId, Duration>,
     /// When a lookup was refused, by thread. The kernel retries a rename only once.
     refused: BTreeMap<u32, Duration>,
 }
 
 impl RemoteRenameTracker {
-    /// Records that this thread's rename has finished its lookups, or has hit a missing name, after which it
-    /// looks up nothing more.
+    /// Records that this thread's rename will make no more lookups, because it has finished them or has hit a
+    /// missing name.
     pub fn have_passed(&mut self, thread: u32) {
         self.refused.remove(&thread);
     }

@@ -12,8 +12,8 @@ use crate::numbers::NodeId;
 use crate::request::{Answer, Call, NameInDir, Question, Request};
 
 impl Names {
-    /// Begins a change of attributes. The task of a file that is open for writing finds the version by
-    /// itself.
+    /// Begins a change of attributes. If the file is open for writing, its writer task finds the right
+    /// version by itself.
     pub(super) fn change(&mut self, id: NodeId, request: &Request) -> Decision {
         let next = self.change_of(id, request)?;
         let node = self.nodes.get(id).filter(|node| node.attributes.is_file() && node.written.is_none());
@@ -55,7 +55,8 @@ impl Names {
         }
         self.nearby.forget(place.directory);
         match found {
-            // The kernel has checked permissions against the owner that it has cached.
+            // Require the same owner, because the kernel has checked permissions against the owner that it
+            // has cached.
             Some(found)
                 if node.is_same_file(&found.attributes) && found.attributes.uid == node.attributes.uid =>
             {
@@ -79,7 +80,8 @@ impl Names {
             }
             _ if node.handles > 0 || is_second => self.change_of(id, &question.request),
             found => {
-                // The retry must succeed, even if it comes through `/proc/PID/fd` or the name changes again.
+                // The kernel's retry after ESTALE must succeed, even if it comes through `/proc/PID/fd` or
+                // the name changes again.
                 self.refused_change = found.map(|_| place.clone());
                 self.nodes.put(id, None);
                 Err(Errno::STALE)

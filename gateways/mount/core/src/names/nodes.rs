@@ -1,4 +1,4 @@
-//! The nodes that the kernel has, and where each was found (MT-13).
+//! The nodes that the kernel references, and the name under which each was found (MT-13).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,7 +22,7 @@ const PATH_NAMES_MAX: usize = 256;
 /// Maximum number of names remembered for an open file with hard links.
 const LINKS_MAX: usize = 64;
 
-/// A file, directory or link that the kernel has.
+/// A file, directory or link that the kernel references.
 #[derive(Debug)]
 pub(super) struct KernelNode {
     pub view: View,
@@ -31,32 +31,33 @@ pub(super) struct KernelNode {
     pub xattrs: Xattrs,
     /// When the cached attributes expire.
     pub known_until: Duration,
-    /// Number of the last change through this mount that affected an attribute.
+    /// The mount's change counter at the last change through this mount that affected an attribute.
     pub changed: u64,
     /// Where the node was found, or `None` if no name is known to point to it.
     pub place: Option<NameInDir>,
     /// Where the node was last seen, while `place` is `None`. The cluster can use this to find out what
     /// happened to the file.
     pub last_place: Option<Box<NameInDir>>,
-    /// For a file with hard links, whose `place` is in its anchor, the names by which it was found while
-    /// open. The latest name is last.
+    /// For a file with hard links, the names by which it was found while open, with the latest last. The
+    /// `place` of such a file is in its hidden directory (anchor).
     links: Vec<NameInDir>,
     /// The mount's change counter when the cluster was last asked for the link count.
     counted: u64,
-    /// Number of the change that gave the file a hard link, until the cluster has been asked about the
-    /// result.
+    /// The mount's change counter when the file was given a hard link. Cleared once the cluster has been
+    /// asked about the file again.
     pub linked: Option<u64>,
     /// When the kernel last received a cacheable name for this node.
     pub named_at: Option<Duration>,
     /// Whether the node's name was removed through this mount.
     pub removed: bool,
-    /// The version whose pages the kernel may have (MT-10).
+    /// The version whose pages the kernel may have cached (MT-10).
     pub pages: Option<InodeId>,
     /// Whether the kernel may have cached an outdated size or name.
     pub has_news: bool,
-    /// Whether the file's writer has lost the name, which the kernel may not know yet.
+    /// Whether the task that writes the file has found that the file lost its name. The kernel may not know
+    /// that yet.
     pub has_lost_name: bool,
-    /// If the file is open for writing, the handle with which that started.
+    /// If the file is open for writing, the handle that first opened it for writing.
     pub written: Option<HandleId>,
     /// State for following newer versions, present while the file is open.
     pub following: Option<Box<Following>>,
@@ -74,7 +75,8 @@ impl KernelNode {
         InodeInfo { attributes: self.attributes, xattrs: self.xattrs.clone() }
     }
 
-    /// Returns the node's user-visible name, which for a file with hard links differs from its place.
+    /// Returns the node's user-visible name. For a file with hard links, this differs from `place`, which is
+    /// in a hidden directory.
     pub fn name(&self) -> Option<&NameInDir> {
         self.place.as_ref().map(|place| self.links.last().unwrap_or(place))
     }
@@ -91,13 +93,13 @@ impl KernelNode {
             && self.is_same_file(other)
     }
 
-    /// Sets the node's place, and returns the previous one.
+    /// Sets the directory and name at which the node is recorded, and returns the previous ones.
     fn set_place(&mut self, place: Option<NameInDir>) -> Option<NameInDir> {
         self.last_place = if place.is_none() { self.place.clone().map(Box::new) } else { None };
         std::mem::replace(&mut self.place, place)
     }
 
-    /// Records that the file has lost its last name. `change` is the number of this change.
+    /// Records that the file has lost its last name. `change` is the mount's change counter for this change.
     pub fn lose_last_name(&mut self, change: u64) {
         (self.removed, self.changed, self.counted) = (true, change, change);
         if let Some(links) = &mut self.attributes.links {
@@ -113,7 +115,8 @@ impl KernelNode {
     /// changed through this mount since the request was sent.
     pub fn learn(&mut self, found: InodeInfo, asked: u64, until: Duration) -> bool {
         self.linked.take_if(|linked| *linked <= asked);
-        // A file never loses its anchor, and its link count can change regardless of who is writing it.
+        // Always accept newer hard link information: a file never loses its hidden directory (anchor), and
+        // its link count can change regardless of who is writing it.
         if found.attributes.links.is_some() && asked >= self.counted {
             (self.attributes.links, self.counted) = (found.attributes.links, asked);
         }
@@ -141,10 +144,10 @@ pub(super) struct FoundNode {
     pub former: Option<NameInDir>,
 }
 
-/// All nodes, by number, by inode and by place.
+/// All nodes, indexed by node number, by inode, and by directory and name.
 #[derive(Debug)]
 pub(super) struct Nodes {
-    /// The view whose nodes get the numbers derived from their identities.
+    /// The view in which node numbers are derived from file identities.
     view: View,
     nodes: BTreeMap<NodeId, KernelNode>,
     by_inode: BTreeMap<(View, InodeId), NodeId>,
@@ -159,9 +162,10 @@ pub(super) struct Nodes {
     pub count_max: usize,
     /// Where the scan for nodes to evict continues.
     eviction_cursor: NodeId,
-    /// Number of the last change to the attributes or contents of any node that has been forgotten.
+    /// The mount's change counter at the last change to the attributes or contents of any node that has since
+    /// been forgotten.
     last_forgotten_change: u64,
-    /// The last change that may have added or removed a hard link.
+    /// The mount's change counter at the last change that may have added or removed a hard link.
     last_link_change: u64,
 }
 
@@ -217,8 +221,8 @@ impl Nodes {
         self.stand_for(id, view, before, inode);
     }
 
-    /// Returns the last change to a forgotten node. An answer requested before that change may describe the
-    /// file's old state.
+    /// Returns the change counter of the last change to any forgotten node. An answer requested before that
+    /// change may describe the file's old state.
     pub fn last_forgotten_change(&self) -> u64 {
         self.last_forgotten_change
     }
@@ -333,7 +337,8 @@ impl Nodes {
         }
     }
 
-    /// Counts a lookup that gives the kernel the node without a cacheable name.
+    /// Increments the node's lookup count, for a reply that gives the kernel the node without a cacheable
+    /// name.
     pub fn count_lookup(&mut self, id: NodeId) {
         self.nodes.entry(id).and_modify(|node| node.lookups += 1);
     }
@@ -376,13 +381,13 @@ impl Nodes {
     }
 
     /// Stores the current state of a file that is open for writing, or that has moved to a newer version
-    /// while open. `change` is the number of this change.
+    /// while open. `change` is the mount's change counter for this change.
     pub fn written(&mut self, id: NodeId, found: InodeInfo, change: u64) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
         let view = node.view;
         let before = node.inode();
         let after = found.attributes.inode;
-        // The kernel has the pages that were written.
+        // The kernel's cached pages include what was written, so they stay valid for the new version.
         node.pages = node.pages.map(|pages| if pages == before { after } else { pages });
         let attributes =
             Attributes { links: node.attributes.links.or(found.attributes.links), ..found.attributes };
@@ -403,7 +408,7 @@ impl Nodes {
 
     fn number(&mut self, view: View, attributes: &Attributes) -> NodeId {
         let number = number(attributes.inode, attributes.identity);
-        // The next mount process derives a directory's inode from its number, so the two must match.
+        // The next mount process derives a directory's inode from its node number, so the two must match.
         let is_true = number.directory().is_none_or(|told| told == attributes.inode);
         if view == self.view && is_true && !self.nodes.contains_key(&number) {
             number
@@ -430,7 +435,8 @@ impl Nodes {
         self.put(id, place.filter(|place| self.at(view, place).is_none()));
     }
 
-    /// Sets a node's place. Any other node at that place loses it.
+    /// Sets the directory and name at which a node is recorded. Any other node that was recorded there is
+    /// left without a name.
     pub fn put(&mut self, id: NodeId, place: Option<NameInDir>) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
         if node.place == place {
@@ -467,7 +473,7 @@ impl Nodes {
         }
     }
 
-    /// Returns the node known to be at a place.
+    /// Returns the node that is recorded under a directory and name.
     pub fn at(&self, view: View, place: &NameInDir) -> Option<NodeId> {
         self.by_place.get(&(view, place.clone())).copied()
     }

@@ -46,12 +46,12 @@ impl Names {
         Ok(RequestStep::Reply(Reply::Opened(self.opened(id, handle, false))))
     }
 
-    /// Refuses an open that may have reached the file through a name that its writer has lost, because data
-    /// written to the file would not be stored. ESTALE makes the kernel repeat the lookup. If the kernel
-    /// comes back to this file, the program has opened `/proc/PID/fd/N`.
+    /// Refuses an open that may have reached a file through a name that the file lost while it was being
+    /// written, because data written to it would not be stored. ESTALE makes the kernel repeat the lookup. If
+    /// the kernel then opens the same file again, the program has opened `/proc/PID/fd/N`.
     pub(super) fn refuse_lost_name(&mut self, id: NodeId, thread: u32) -> Result<(), Errno> {
         let Some(node) = self.nodes.get(id) else { return Ok(()) };
-        // The kernel's cache timeout starts only when it receives the reply.
+        // Allow twice the timeout, because the kernel's cache timeout starts only when it receives the reply.
         let is_believed = node.named_at.is_some_and(|at| self.now < at + 2 * self.settings.believed);
         if node.has_lost_name && node.name().is_none() && is_believed && self.refused_at(thread).is_none() {
             self.note_refusal(thread, None);
@@ -120,7 +120,8 @@ impl Names {
         let found = match answer {
             Ok(Answer::Found(found)) => found,
             Ok(_) => return Err(Errno::IO),
-            // The inode was a placeholder that has lost its name. The file's task has all of its contents.
+            // The inode was a placeholder that has lost its name. The file's writer task has all of its
+            // contents, so the open can proceed.
             Err(Errno::NOENT)
                 if place.is_none() && self.nodes.get(id).is_some_and(|node| node.written.is_some()) =>
             {
@@ -164,7 +165,8 @@ impl Names {
         if let Some(links) = found.attributes.links {
             self.move_to_anchor(id, links);
         }
-        // In other views, the node's attributes are from a different time than the version's own.
+        // Update the attributes only in the current view. In other views, the node's attributes are from a
+        // different time than the ones that the cluster returns for the version.
         if let Some(node) = self.nodes.get_mut(id).filter(|node| node.view == View::Now) {
             node.learn(found, question.asked, until);
         }
@@ -255,7 +257,7 @@ impl Names {
         self.opened.values().map(|open| open.node)
     }
 
-    /// Releases a handle that the kernel no longer has.
+    /// Releases a handle that the kernel no longer uses.
     pub(super) fn let_go(&mut self, handle: HandleId) {
         match self.opened.remove(&handle) {
             Some(OpenFileEntry { node, writes: true, .. }) => {

@@ -19,16 +19,18 @@ use crate::errno::Errno;
 use crate::numbers::NodeId;
 use crate::request::{Call, Entry, HandleId, NameInDir, Past, Reply};
 
-/// A thread that has not used its instant for this long gets a new one.
+/// A thread that reads history under a name such as `10min` has the name resolved to a new instant after
+/// pausing for this long.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// A thread that never pauses keeps its instant for as long as that was ago, but not longer than this.
+/// Upper limit on how long a name such as `10min` keeps resolving to the same instant for a thread that never
+/// pauses. Otherwise the duration equals the instant's age: ten minutes for `10min`.
 const KEPT_MAX: Duration = Duration::from_secs(3600);
 /// When this many instants are stored, the unused ones are dropped.
 const INSTANTS_MAX: usize = 1024;
-/// [`Names::way_up`] ends after this many steps.
+/// Maximum number of inodes that [`Names::way_up`] returns.
 const WAY_MAX: usize = 256;
 
-/// The instants assigned to threads, by thread and name.
+/// The instants that names such as `10min` have been resolved to, by thread and name.
 #[derive(Debug, Default)]
 pub(super) struct Instants(BTreeMap<(u32, NameInDir), ThreadInstant>);
 
@@ -45,7 +47,7 @@ impl ThreadInstant {
     }
 }
 
-/// Returns the location of the name that a call asks for.
+/// Returns the location, below `.eggs`, of the time or snapshot name that `call` resolves.
 fn place_of(call: &Call) -> Result<NameInDir, Errno> {
     match call {
         Call::Root { time } => Ok(top(&[b"at", time])),
@@ -55,7 +57,8 @@ fn place_of(call: &Call) -> Result<NameInDir, Errno> {
 }
 
 impl Names {
-    /// Replies with the thread's instant for a name, or makes `call` if the thread has none.
+    /// Replies with the instant that a time or snapshot name was resolved to for this thread, or sends `call`
+    /// to the cluster if there is none.
     pub(super) fn lookup_past(&mut self, call: Call, thread: u32) -> Decision {
         let key = (thread, place_of(&call)?);
         let Some(kept) = self.instants.0.get_mut(&key).filter(|kept| kept.is_in_use(self.now)) else {
@@ -108,7 +111,7 @@ impl Names {
         (self.settings.uid, self.settings.gid)
     }
 
-    /// Returns an inode and its ancestors, as far as the kernel has them in this view.
+    /// Returns an inode and its ancestors, as far as the kernel has nodes for them in this view.
     pub fn way_up(&self, view: View, inode: InodeId) -> Vec<InodeId> {
         let node_of = |inode: InodeId| self.nodes.get(self.nodes.of_inode(view, inode)?);
         let nodes = std::iter::successors(node_of(inode), |node| node_of(node.name()?.directory));
@@ -117,8 +120,8 @@ impl Names {
 
     /// Returns the entry of the mounted directory as it was at an instant.
     pub(super) fn past_root(&mut self, place: NameInDir, Past { at, root }: Past) -> Entry {
-        // A directory node has only one place, and the root at the mount's own instant is already at the
-        // mountpoint. Use the next instant instead.
+        // A directory node can have only one location, and the root at the mount's own instant is already at
+        // the mountpoint. Use the next instant instead.
         let at = if self.settings.view == View::At(at) { at.next() } else { at };
         Entry { believed: Duration::ZERO, ..self.entry((View::At(at), place), root, self.changes) }
     }

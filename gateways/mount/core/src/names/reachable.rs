@@ -30,8 +30,9 @@ use crate::errno::Errno;
 use crate::numbers::NodeId;
 use crate::request::{Answer, Call, DeferredAnswer, Question, Reply, Request};
 
-/// How long a directory is trusted after it was seen at its path. `publish` waits longer than this plus the
-/// second for which the kernel caches a name, so that no path leads into the old tree when it returns.
+/// How long a directory is assumed to still be at its path after it was seen there. `eggsctl publish` waits
+/// longer than this plus the second for which the kernel caches a name, so that no path leads into the old
+/// tree when the command returns.
 pub const TRUSTED_FOR: Duration = Duration::from_millis(450);
 /// Maximum number of remembered directories. At the limit most entries are old, so all are dropped.
 const DIRECTORIES_MAX: usize = 16_384;
@@ -57,7 +58,7 @@ impl Reachable {
         *seen_at = at.max(*seen_at);
     }
 
-    /// Trusts the subdirectories in an answer for as long as their parent is trusted.
+    /// Records that the subdirectories in an answer were at their paths as recently as their parent was.
     fn have_found(&mut self, call: &Call, answer: &Answer, asked_at: Duration) {
         let Some(at) = directory_of(call).and_then(|parent| self.seen_at(parent, asked_at)) else { return };
         let mut note = |name: &[u8], inode: InodeId| {
@@ -86,8 +87,8 @@ fn directory_of(call: &Call) -> Option<InodeId> {
 }
 
 impl Names {
-    /// Returns a call that checks the path first, if the request is about the root or opens a directory, and
-    /// that directory is no longer trusted.
+    /// Returns a call that first checks whether a directory is still at its path, if the request is about the
+    /// root or opens a directory, and that directory was not seen at its path recently enough.
     pub(super) fn check_before(&self, request: &Request) -> Option<Call> {
         let id = match request {
             Request::Rename { to: (NodeId::ROOT, _), .. } => NodeId::ROOT,
@@ -105,7 +106,8 @@ impl Names {
             .then(|| self.check_path(id, node.inode()))
     }
 
-    /// Holds back an answer that may lack names because its directory is being removed.
+    /// Handles an answer from the cluster. If the answer may lack names because its directory is being
+    /// removed, defers it until the directory's path has been checked.
     pub(super) fn check_after(&mut self, question: &Question, answer: Outcome) -> Decision {
         let Some(directory) = directory_of(&question.call) else {
             return self.answered(question, answer);
@@ -164,7 +166,7 @@ impl Names {
             }
             (Ok(Answer::Done(_)), Call::CheckPath { directory, .. }) => *directory,
             (Ok(Answer::Gone(time)), _) => {
-                // The kernel's retry must not trust the parent directories.
+                // When the kernel retries, the paths of the parent directories must be checked again too.
                 self.reachable.0.clear();
                 return match (question.held.as_ref().map(|held| &held.question.call), request) {
                     (Some(list), Request::List { handle, .. }) => self.list_as_opened(*handle, list, time),
@@ -180,8 +182,8 @@ impl Names {
                 self.trust(&held.question, held.answer.clone())
             }
             held => {
-                // If an answer was held back, the root has moved to another directory. A page requested in
-                // the old one will never arrive.
+                // If an answer was deferred, the mount's root has moved to another directory. A prefetch page
+                // requested in the old directory will never arrive.
                 let former = held.as_ref().and_then(|held| directory_of(&held.question.call));
                 former.into_iter().for_each(|former| self.nearby.forget(former));
                 self.begin(request)

@@ -12,10 +12,10 @@ const CHANGES_MAX: usize = 4096;
 
 #[derive(Debug, Default)]
 pub(super) struct RecentNames {
-    /// Each changed name, with the number of its latest change.
+    /// Each changed name, with the mount's change counter at its latest change.
     names: BTreeMap<NameInDir, u64>,
     order: VecDeque<(u64, NameInDir)>,
-    /// The last change that is not remembered any more.
+    /// The change counter of the latest change that has been dropped from this record.
     forgotten: u64,
 }
 

@@ -18,23 +18,25 @@ use crate::request::Page;
 const FILE_BYTES_MAX: u64 = 256 << 10;
 /// Number of files that must be read in order before prefetching starts.
 const RUN_MIN: usize = 3;
-/// A run may skip one file at a time.
+/// Largest step through the listing that still counts as reading files in order. One file may be skipped at a
+/// time.
 const STEP_MAX: usize = 2;
-/// Number of files to prefetch for each file in the run. The limits on files and bytes follow below.
+/// Number of files to prefetch for each file that was read in order so far. The limits on files and bytes
+/// follow below.
 const AHEAD_FOR_EACH: usize = 4;
 const AHEAD_FILES_MAX: usize = 128;
 const AHEAD_BYTES_MAX: u64 = 4 << 20;
-/// Maximum number of files tracked per directory. They are sorted in a single step.
+/// Maximum number of files tracked per directory. The limit exists because they are all sorted at once.
 const FILES_MAX: usize = 1 << 16;
-/// Memory budget for all directories together and, below, the overhead counted for each directory.
+/// Memory budget for all tracked directories together, and the overhead counted for each directory.
 const MEMORY_BYTES_MAX: usize = 16 << 20;
 const DIRECTORY_BYTES: usize = 256;
 
 #[derive(Debug)]
 pub(super) struct SmallFiles {
     directories: BudgetedLruCache<InodeId, ReadAheadDirectory>,
-    /// Lengths of the runs in the most recently read directory, by name and by number. The next directory
-    /// continues them.
+    /// How many files were read in name order, and in inode number order, in the most recently read
+    /// directory. The next directory continues these counts.
     lengths: [usize; 2],
 }
 
@@ -48,11 +50,11 @@ struct ReadAheadFile {
 #[derive(Debug, Default)]
 struct ReadAheadDirectory {
     by_name: Vec<ReadAheadFile>,
-    /// Indexes into `by_name`. They are sorted at the first read.
+    /// Indexes into `by_name`, in inode number order. They are sorted at the first read.
     by_number: Vec<usize>,
     /// The number of the entry with which the next page begins.
     next_entry: u64,
-    /// The runs in name order and in number order.
+    /// The sequences of files that were read in name order, and in inode number order.
     runs: [SequentialReadRun; 2],
 }
 
@@ -80,7 +82,8 @@ impl ReadAheadFile {
 }
 
 impl SequentialReadRun {
-    /// Records a read at `position`. `before` is the length of the run in the previously read directory.
+    /// Records a read of the file at `position` in the listing. `before` is the number of files that were
+    /// read in order in the previous directory.
     fn note(&mut self, position: usize, before: usize) {
         match self.last {
             Some(last) if position == last => {}
@@ -156,8 +159,8 @@ impl SmallFiles {
 }
 
 impl Names {
-    /// A program begins to read a file, and the kernel has no pages of it. Returns the versions of at most
-    /// `size_max` bytes that should be fetched now. The file itself may be among them.
+    /// Handles the first read of a file for which the kernel has no cached pages. Returns the file versions
+    /// of at most `size_max` bytes that should be prefetched now. The file itself may be among them.
     pub fn read_ahead_from(&mut self, id: NodeId, size_max: u64) -> Vec<InodeId> {
         let node = self.nodes.get(id).filter(|node| node.view != View::Dead);
         let read = node.and_then(|node| Some((node.name()?.directory, ReadAheadFile::of(&node.attributes)?)));

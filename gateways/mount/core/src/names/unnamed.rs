@@ -14,7 +14,7 @@ use crate::numbers::NodeId;
 use crate::request::{Answer, Call, NameInDir, New, Question, Reply, Request, Writable};
 
 impl Names {
-    /// Opens a new unnamed file once it has received its number.
+    /// Opens a new unnamed file once an identity has been reserved for it.
     pub(super) fn have_created_unnamed(&mut self, question: &Question, answer: Outcome) -> Decision {
         let Request::CreateUnnamed { parent, by, how } = question.request else {
             return Err(Errno::IO);
@@ -26,7 +26,7 @@ impl Names {
             return Ok(created);
         }
         let Answer::Number(identity, at) = answer? else { return Err(Errno::IO) };
-        // The file's task needs a directory to look up policies.
+        // The file's writer task needs a directory in which to look up policies.
         let place = Some(self.place_to_change(parent, &Bytes::new())?);
         let mut found = new_inode(UNPUBLISHED, &New::File, self.inherit(parent, &New::File, by)?, at);
         found.attributes.identity = identity;
@@ -41,7 +41,8 @@ impl Names {
         self.nodes.get(id).is_some_and(|node| node.inode() == UNPUBLISHED)
     }
 
-    /// Completes a link request after the file's task has published the file under the name.
+    /// Completes a link request for an unnamed file, after the file's writer task has published it under the
+    /// new name.
     pub(super) fn have_given_name(
         &mut self,
         id: NodeId,

@@ -15,15 +15,15 @@ use super::{Decision, Names, Outcome, RequestStep};
 use crate::attributes::View;
 use crate::request::{Answer, Call, HandleId, Page, Question, Request, Wanted};
 
-/// How long a prefetched page stays valid, which is also the longest pause within a walk.
+/// How long a prefetched listing stays valid. A longer pause between two listings also ends a tree walk.
 const PAGE_TTL: Duration = Duration::from_millis(200);
 /// Maximum number of upcoming directories named in one request.
 const NEXT_MAX: usize = 32;
 /// Maximum number of directories that were found and not yet entered. The oldest are dropped.
 const FOUND_MAX: usize = 16_384;
-/// Cost in points of a prefetched page, which earns twice as many if it is used. A listing earns one point. A
-/// walk that does not go where expected (`find -maxdepth`) therefore lists at most a quarter more
-/// directories, and few pages go unused.
+/// Points that the prefetcher spends on a page. A prefetched page that is used earns twice as many, and any
+/// listing earns one. A tree walk that does not go where expected (`find -maxdepth`) therefore lists at most
+/// a quarter more directories, and few pages go unused.
 const PAGE_POINTS: isize = 4;
 const POINTS_MAX: isize = 64 * PAGE_POINTS;
 
@@ -48,7 +48,8 @@ impl TreeWalkPrefetcher {
         self.found.drain(..self.found.len().saturating_sub(FOUND_MAX));
     }
 
-    /// Drops a directory's page, because a program has seen newer information about it.
+    /// Drops a directory's prefetched listing, because a program has seen newer information about the
+    /// directory.
     pub fn forget(&mut self, directory: InodeId) {
         self.pages.remove(&directory);
     }
@@ -96,8 +97,8 @@ impl Names {
         Some(Ok(RequestStep::Ask(Call::ListAhead { directory, next: next.collect() })))
     }
 
-    /// Stores the pages of the other directories. The listing continues as if it had requested only its own
-    /// page.
+    /// Stores the prefetched pages of the upcoming directories. The listing of `directory` continues as if it
+    /// had requested only its own page.
     pub(super) fn have_listed_ahead(
         &mut self,
         directory: InodeId,

@@ -23,10 +23,11 @@ impl Names {
     ) -> Decision {
         if let Call::Write { file, handle, is_new, .. } = &question.call {
             let opened = self.have_opened_for_writing(*handle, answer);
-            // On failure, the kernel does not receive the lookup.
+            // On failure, the kernel does not receive the entry, so undo the increment of its lookup count.
             let opened = opened.inspect_err(|_| self.nodes.forget(file.node, 1))?;
             let node = self.nodes.get(file.node).ok_or(Errno::STALE)?;
-            // An existing name may belong to another host, which may have removed it since.
+            // Let the kernel cache the name only if the file is new. An existing name may belong to another
+            // host, which may have removed it since.
             let is_current = *is_new && node.named_at.is_some() && question.asked >= self.locked.granted;
             let believed = if is_current { self.ttl_for(View::Now) } else { Duration::ZERO };
             let entry = Entry { shown: self.show(file.node, node.attributes, believed), believed };
@@ -107,7 +108,8 @@ impl Names {
         let Some(place) = lost else { return };
         self.changed_names.note(self.changes, place.clone());
         self.nodes.remove(View::Now, &place);
-        // A program that removes a name itself knows that it is gone.
+        // Do not notify the kernel if a local program removed the name, because the kernel then knows that
+        // the name is gone.
         let parent = self.nodes.of_inode(View::Now, place.directory).filter(|_| must_reread);
         if let Some(parent) = parent {
             self.outputs.push(Output::Notice(Notice::Forget { parent, name: place.name }));

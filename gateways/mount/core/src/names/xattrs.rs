@@ -102,7 +102,8 @@ pub(super) fn reply_with(value: Bytes, room: u32) -> Decision {
 
 /// Returns the attribute names, each terminated by a zero byte.
 fn names(xattrs: &[(Bytes, Bytes)]) -> Vec<u8> {
-    // An earlier release stores an alias under its literal name, where it cannot be read.
+    // Skip attributes that an earlier release stored under the literal name of an alias, because they cannot
+    // be read under that name.
     let stored = xattrs.iter().map(|(name, _)| name).filter(|name| xattr_alias::stored_name(name) == **name);
     let shown = stored.map(|name| xattr_alias::alias_of(name).unwrap_or(name));
     let shown = shown.filter(|name| SHOWN.iter().any(|space| name.starts_with(space)));

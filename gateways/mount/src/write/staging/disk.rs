@@ -18,8 +18,8 @@ const READS_MAX: usize = 64;
 #[derive(Debug)]
 pub(super) struct StagingDisk {
     pub directory: PathBuf,
-    /// The grace time. A write may take half of it, and a read all of it. After a failure, the disk gets no
-    /// writes for this long.
+    /// The grace time, which sets the disk's timeouts. A write may take half this time, and a read all of it.
+    /// After a failure, the disk gets no writes for this long.
     grace: Duration,
     failed_at: Mutex<Option<Instant>>,
     /// Calls that timed out. Each still occupies a thread, so no new write starts until they have finished.

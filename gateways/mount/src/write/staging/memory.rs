@@ -4,12 +4,12 @@ use std::ops::Range;
 
 use bytes::{Buf as _, Bytes, BytesMut};
 
-/// A write joins the last piece if both together are no longer than this.
+/// A write is appended to the last buffer if both together are no longer than this.
 const JOINED_BYTES_MAX: usize = 128 << 10;
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Memory {
-    /// The pieces in order, each with its offset in the file.
+    /// The buffers in order, each with its offset in the file.
     pub pieces: Vec<(u64, Bytes)>,
 }
 
@@ -30,7 +30,7 @@ impl Memory {
         (start..=end).contains(&at).then(|| (at + length as u64).saturating_sub(end))
     }
 
-    /// Returns the index of the piece that contains this offset.
+    /// Returns the index of the buffer that contains this offset.
     fn find(&self, at: u64) -> usize {
         self.pieces.partition_point(|(start, piece)| start + piece.len() as u64 <= at)
     }
@@ -58,7 +58,7 @@ impl Memory {
         }
     }
 
-    /// Returns the pieces of a range, or `None` if the range is not fully present.
+    /// Returns the buffers that make up a range, or `None` if the range is not fully present.
     pub fn read(&self, wanted: &Range<u64>) -> Option<Vec<Bytes>> {
         self.range().filter(|range| range.start <= wanted.start && wanted.end <= range.end)?;
         let touched =
@@ -71,7 +71,7 @@ impl Memory {
     }
 }
 
-/// Modifies a piece, copying it only if a reader still holds a reference.
+/// Modifies a buffer, copying it only if a reader still holds a reference.
 fn change(piece: &mut Bytes, how: impl FnOnce(&mut BytesMut)) {
     let mut own = BytesMut::from(std::mem::take(piece));
     how(&mut own);

@@ -1,5 +1,5 @@
-//! Holds the bytes of a stage that the disk did not accept. Writes are appended to a chunk in memory, and
-//! full chunks are parked in the cluster.
+//! Stores the staged bytes that the local disk did not accept. Writes are appended to a chunk in memory, and
+//! full chunks are stored in the cluster as versions without a name (parked).
 
 use std::io;
 use std::ops::Range;
@@ -19,10 +19,11 @@ use crate::write::sources::StoredVersion;
 /// Pairs of (total bytes of all chunks in memory, maximum size of one chunk up to that total) (MT-12). A few
 /// files can thus stay in memory until they are closed or streamed, while idle files leave memory for others.
 const CHUNK_BYTES_MAX: [(u64, u64); 3] = [(32 << 20, 20 << 20), (48 << 20, 2 << 20), (64 << 20, 128 << 10)];
-/// A parked chunk is charged at least this much of the staging size, which bounds the number of parked
-/// chunks.
+/// A chunk that was moved to the cluster (parked) is charged at least this much of the staging size, which
+/// bounds the number of such chunks.
 const PARKED_BYTES_MIN: u64 = 128 << 10;
-/// Maximum number of extents, equal to the maximum number of pieces in a draft.
+/// Maximum number of extents, equal to the maximum number of separate written ranges in a file's unpublished
+/// changes.
 const EXTENTS_MAX: usize = 1 << 20;
 
 #[derive(Debug, Default)]
@@ -87,7 +88,8 @@ impl OverflowChunk {
         Arc::new(OverflowChunk { staging: Arc::clone(staging), place, charged: AtomicU64::new(0) })
     }
 
-    /// Appends bytes and returns their offset in the chunk, or `None` if the chunk is parked.
+    /// Appends bytes and returns their offset in the chunk, or `None` if the chunk has already been moved to
+    /// the cluster (parked).
     fn append(&self, data: &[u8]) -> Option<u64> {
         let ChunkLocation::Memory(bytes) = &mut *self.place.lock() else { return None };
         bytes.extend_from_slice(data);

@@ -40,7 +40,8 @@ impl WritableFileTask {
         }
         let client = &self.shared.client;
         let version = self.sources.base.inode;
-        // A note about the new contents, as from `cp -a`, would be wrong on the version that they replace.
+        // Defer S3 metadata (notes) to the next version. Such metadata, as set by `cp -a`, describes the new
+        // contents, and would be wrong on the version that they replace.
         let is_note = changes.set_xattrs.iter().any(|(name, _)| Property::of_xattr(name) == Property::Note);
         let is_for_next = is_note && self.core.is_changed();
         let set = if is_for_next || self.core.is_unfinished() || self.core.version().is_none() {
@@ -91,7 +92,8 @@ impl WritableFileTask {
         let is_changed =
             |name: &Bytes| remove_xattrs.contains(name) || set_xattrs.iter().any(|(set, _)| set == name);
         let mut xattrs = self.xattrs.clone();
-        // The shard does the same: a new record must not bring back the notes of another.
+        // Drop the S3 metadata that is waiting for a valid record, as the shard does: a new S3 record must
+        // not make another record's metadata visible again.
         if set_xattrs.iter().any(|(name, _)| name == RECORD) {
             drop_waiting(&mut xattrs, self.attributes.mtime);
         }

@@ -18,8 +18,8 @@ use crate::write::file::Write;
 
 /// The kernel is assumed to have sent all dirty pages if none arrives for this long.
 const PAGES_PAUSE: Duration = Duration::from_millis(5);
-/// The kernel also sends pages while a mapping lasts. Without sharing, only a file up to this size is worth a
-/// copy each time.
+/// Maximum size of a memory-mapped file that is published on each writeback, if versions cannot share data.
+/// The kernel also writes pages back while a mapping lasts, and each publication then copies the whole file.
 const MAPPED_COPY_MAX: u64 = 4 << 20;
 
 /// A timer that resolves to whether versions of the file share their contents.
@@ -36,9 +36,11 @@ impl WritableFileTask {
         timer.boxed()
     }
 
-    /// Replies to a completed write, unless it may be the last page of a mapping.
+    /// Replies to a completed write, unless it may be the last page written back from a memory mapping. That
+    /// reply waits for the publication.
     pub(super) fn answer_write(&mut self, write: Write) {
-        // When the kernel drops pages, it sends them one at a time.
+        // Reply immediately while the kernel is dropping the file's pages, because it then writes them back
+        // one at a time.
         let is_dropped = || self.mount.upgrade().is_none_or(|mount| mount.notices.is_dropping(self.node));
         if write.kind != WriteKind::Page || !self.core.is_only_mapped(write.handle) || is_dropped() {
             return reply(write.answer, Ok(()));

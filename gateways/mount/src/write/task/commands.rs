@@ -32,7 +32,8 @@ impl WritableFileTask {
             FileCommand::Opened { by_name: true, answer, .. } if !self.core.is_named() => {
                 reply(answer, Err(Errno::STALE));
             }
-            // Defer the open, because its writes would be abandoned too.
+            // Defer the open while changes made under a lost lock are being discarded, because its writes
+            // would be discarded too.
             FileCommand::Opened { .. } if self.core.is_giving_up() => self.later.push(request),
             FileCommand::Opened { handle, opener, answer, .. } => {
                 if !self.core.is_changed() && !self.core.has_preview() {
@@ -64,7 +65,7 @@ impl WritableFileTask {
                 let request = self.expect(answer);
                 self.step(Event::Synced { request }).await;
             }
-            // An earlier attempt timed out and is still running.
+            // An earlier attempt to name the file timed out and is still running.
             FileCommand::GiveName { answer, .. } if self.core.is_named() => reply(answer, Err(Errno::BUSY)),
             FileCommand::GiveName { place, answer } => {
                 if let Err(errno) = self.admit_name(place.directory).await {
@@ -108,8 +109,8 @@ impl WritableFileTask {
             FileCommand::LockLost { answer } => {
                 self.step(Event::LockLost).await;
                 match self.publication {
-                    // The publication may not have taken its fence yet, so the lease must stay known until
-                    // the publication has finished (LE-2).
+                    // Defer the reply. The publication in progress may not have read the lock's fence yet, so
+                    // the lease must stay known until the publication has finished (LE-2).
                     Some(_) => self.later.push(FileCommand::LockLost { answer }),
                     None => reply(answer, Ok(())),
                 }

@@ -2,8 +2,9 @@
 //!
 //! New contents of a large file are streamed directly to the cluster. Only a few files may stream at a time,
 //! because each needs a lot of memory. Other files are staged on the local disk until half of the staging
-//! space is used. The other half is reserved for files that cannot be streamed. From then on they wait for a
-//! stream, as does any other sequential write, even on top of a version that may have to be copied for it.
+//! space is used. The other half is reserved for files that cannot be streamed. Once half is used, all
+//! sequential writes wait for their turn to stream, even if they are on top of a version that may have to be
+//! copied for that.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -28,14 +29,15 @@ use crate::write::staging::StagedData;
 /// Resolves to the memory permit for a stream, or to `None` if the files that hold the permits are stalled.
 type NextStream = BoxFuture<'static, Option<OwnedSemaphorePermit>>;
 
-/// Writes that are waiting for a stream, in order.
+/// Writes that are waiting, in order, for a permit to stream the file to the cluster.
 #[derive(Default)]
 pub(super) struct BlockedWrites {
     writes: Vec<Write>,
-    /// The pending wait for a stream, which is set while writes are waiting.
+    /// The pending wait for a streaming permit. Set while writes are waiting.
     stream: Option<NextStream>,
-    /// Whether a wait has failed. One program may be writing several files in turn, and only continue with
-    /// the others after this one.
+    /// Whether a wait for a streaming permit has failed, after which the file does not wait again. One
+    /// program may be writing several files in turn, and only continue the files that hold the permits after
+    /// this one.
     wait_failed: bool,
 }
 
@@ -66,7 +68,7 @@ struct WritePlacement {
 /// Why a write was not made.
 enum WriteRejection {
     Failed(Errno),
-    /// The write is waiting for a stream.
+    /// The write must wait for a permit to stream the file to the cluster.
     Blocked,
     /// The staging space is exhausted.
     Full,
@@ -88,12 +90,14 @@ impl WritableFileTask {
         };
         let mut written = self.try_write(&write, streams, permit).await;
         if matches!(written, Err(WriteRejection::Full)) && streams != Streams::OfAnyRun {
-            // This write, or another file, has used up the second half of the staging space in one go.
+            // Try streaming instead, because this write, or another file, has used up the second half of the
+            // staging space in one go.
             written = self.try_write(&write, Streams::OfAnyRun, None).await;
         }
         match written {
             Ok(()) => self.answer_write(write),
-            // The end of the publication frees its stages, or lets a stream begin.
+            // Retry when the publication in progress ends, which frees its staging space or lets a stream
+            // begin.
             Err(WriteRejection::Full) if self.publication.is_some() => {
                 self.later.push(FileCommand::Write(write));
             }
@@ -138,15 +142,16 @@ impl WritableFileTask {
             Target::Stage(stage) => {
                 let stage = self.sources.stages.entry(stage).or_insert_with(|| self.shared.staging.stage());
                 let stage = Arc::clone(stage);
-                // After a failure to park, the chunk must not grow.
+                // First move a full overflow chunk to the cluster, because a chunk must not grow after an
+                // earlier attempt to move it has failed.
                 self.park_full_chunk(&stage).await?;
                 match stage.write(to.range.start, data.clone()).await {
                     Err(Errno::NOSPC) if lacks_stream => return Err(WriteRejection::Blocked),
                     Err(Errno::NOSPC) => return Err(WriteRejection::Full),
                     written => written?,
                 }
-                // The stage has the bytes, so this write has succeeded. If parking fails, the next write
-                // reports it.
+                // The bytes are staged, so this write has succeeded. If moving a full overflow chunk to the
+                // cluster fails, the next write reports that.
                 let _ = self.park_full_chunk(&stage).await;
             }
             Target::NewStream => {
@@ -176,8 +181,8 @@ impl WritableFileTask {
         Box::pin(self.upload().park_chunk(&chunk)).await
     }
 
-    /// Decides where the bytes of a write go. A new stream gets a memory permit. If none is available, the
-    /// file stays in its stage.
+    /// Decides where the bytes of a write go. A new stream needs a memory permit. If none is available, the
+    /// file's data stays staged on this host.
     async fn place(
         &mut self,
         write: &Write,
@@ -201,7 +206,7 @@ impl WritableFileTask {
 
     async fn begin_stream(&mut self, start: u64, permit: Option<OwnedSemaphorePermit>) -> Result<(), Errno> {
         let before = self.ask(|core| core.gap(0, start)).await?;
-        // A stream gets its attributes when it begins.
+        // Mark the S3 metadata as outdated now, because a stream gets its attributes when it begins.
         outdate(&mut self.xattrs, self.attributes.mtime);
         let written = self.upload().write(&before, permit).await;
         self.stream = Some(written.map_err(|failure| failure.errno())?);
@@ -252,7 +257,8 @@ impl WritableFileTask {
         Ok(())
     }
 
-    /// Until it is published, a range that was written counts as if it had filled a hole.
+    /// Adds a written range to the file's size without holes. Until the range is published, it counts as if
+    /// it had filled a hole.
     fn count_data(&mut self, range: &Range<u64>) {
         self.attributes.data_bytes = self.attributes.data_bytes.saturating_add(range.end - range.start);
     }

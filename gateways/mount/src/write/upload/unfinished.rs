@@ -1,4 +1,4 @@
-//! Preserves written bytes that do not get a living name (MT-21).
+//! Preserves written bytes that are not published under a name (MT-21).
 //!
 //! Bytes are *parked* while the mount needs them, in a version that is in no directory. They are *buried* if
 //! they will never be published, which places them among the deleted files of their directory, or of its
@@ -16,10 +16,11 @@ use crate::backend::errors::{MountCallError, is_transient};
 use crate::write::sources::{ContentSources, StoredVersion};
 use crate::write::staging::overflow::OverflowChunk;
 
-/// Maximum number of names to try for buried contents. Each may be taken by a living file.
+/// Maximum number of names to try when saving contents as a deleted file. Each name may be taken by an
+/// existing file.
 const NAMES_MAX: u32 = 100;
-/// The name of a parked chunk. The name is visible only among deleted files, and only while a host runs 0.3.0
-/// or earlier.
+/// The name given to a chunk of staged data that is moved to the cluster (parked). The name is visible only
+/// among deleted files, and only while a host runs 0.3.0 or earlier.
 const CHUNK_NAME: &[u8] = b".eggs-staged";
 
 impl VersionUpload {
@@ -32,7 +33,8 @@ impl VersionUpload {
                 Ok(Some(parked)) => return Ok(StoredVersion::parked(client, parked)),
                 Err(error) if stream.writer.has_failed() => return Err(error),
                 Err(error) if is_transient(&error) => self.wait(&error).await,
-                // The shard may reach the required level slightly later than the cluster.
+                // Fall back to a deleted file, because the shard may reach the required feature level
+                // slightly later than the cluster.
                 Err(error) => {
                     tracing::warn!(file = %self.name(), %error, "cannot store written data as a temporary version; keeping it as a deleted file");
                     break;
@@ -44,7 +46,7 @@ impl VersionUpload {
         Ok(StoredVersion::temporary(client, death, &self.shared.tasks))
     }
 
-    /// Moves a chunk of an overflow from memory to the cluster.
+    /// Moves a chunk of staged data, which the local disk did not accept, from memory to the cluster.
     pub async fn park_chunk(mut self, chunk: &OverflowChunk) -> Result<(), Errno> {
         // A writer needs a name, which the file may not have.
         self.place.name = Bytes::from_static(CHUNK_NAME);
@@ -75,7 +77,8 @@ impl VersionUpload {
     /// file's directory, with a trailing slash.
     pub async fn bury_all(mut self, contents: Contents, stream: Option<UploadStream>, path: String) {
         let place = self.place.clone();
-        // Users will look for the file next to the name that they know.
+        // Save the contents next to the name that users know, where they will look, rather than in a
+        // hard-linked file's hidden directory.
         self.anchored = None;
         let buried = match contents {
             Contents::Stream(_) => self.bury_stream(&contents, stream, &path).await,
@@ -93,8 +96,9 @@ impl VersionUpload {
         }
     }
 
-    /// Buries a stream, which is bound to the directory in which it started. If that directory does not
-    /// accept it, a new file is made from its parked bytes.
+    /// Saves streamed contents as a deleted file. A stream is bound to the directory in which it started. If
+    /// that directory does not accept the file, the streamed bytes are stored as an unnamed version (parked),
+    /// and a new file is made from them.
     async fn bury_stream(
         &mut self,
         rest: &Contents,
@@ -118,8 +122,8 @@ impl VersionUpload {
         self.bury_nearby(&Contents::Plan(Plan::new(vec![whole])), path).await
     }
 
-    /// Buries contents in the file's directory, or failing that in the directory now at `path`, or in an
-    /// ancestor. Returns the path for `undelete`.
+    /// Saves contents as a deleted file in the file's directory, or failing that in the directory now at
+    /// `path`, or in an ancestor. Returns the path for `undelete`.
     async fn bury_nearby(&mut self, contents: &Contents, path: &str) -> Result<String, MountCallError> {
         let mut buried = self.write_and_bury(contents).await.map(|death| path_of(&death, path));
         // Make the file private, because other users may have access to the fallback directories.
@@ -137,7 +141,8 @@ impl VersionUpload {
                 buried = self.write_and_bury(contents).await.map(|death| path_of(&death, above));
             }
         }
-        // A user with grants may not know where the mounted directory was moved.
+        // Fall back to the mounted directory, found by its inode, because a user with grants may not know the
+        // path that it was moved to.
         let top = self.shared.shown.borrow().directory;
         if let Some(top) = top.filter(|_| buried.as_ref().is_err_and(has_lost_directory)) {
             self.place.directory = top;
@@ -173,7 +178,7 @@ impl VersionUpload {
         }
     }
 
-    /// Puts a file into the dead map of its directory, under the first name that is free.
+    /// Adds a file to the deleted entries of its directory, under the first name that is free.
     async fn bury(&self, written: &mut UploadStream) -> Result<Death, ClientError> {
         let mut taken = 0;
         loop {
@@ -193,7 +198,8 @@ fn path_of(death: &Death, directory: &str) -> String {
     format!("{directory}{}", String::from_utf8_lossy(&death.name))
 }
 
-/// Returns a name for buried contents. `taken` is the number of names already tried.
+/// Returns a name for contents that are saved as a deleted file. `taken` is the number of names already
+/// tried.
 fn dead_name(name: &[u8], taken: u32) -> Bytes {
     let suffix = match taken {
         0 => String::new(),

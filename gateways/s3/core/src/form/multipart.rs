@@ -9,7 +9,7 @@ use crate::refusal::{Result, refuse};
 
 /// Maximum size of everything before the file, and separately of everything after it. S3 allows 20 KiB.
 pub const FIELDS_BYTES_MAX: usize = 64 << 10;
-/// The limit set by RFC 2046.
+/// Maximum length of the multipart boundary, as set by RFC 2046.
 const BOUNDARY_BYTES_MAX: usize = 70;
 const END_OF_HEADERS: &[u8] = b"\r\n\r\n";
 const FILE: &str = "file";
@@ -50,7 +50,7 @@ impl FieldReader {
         }
         Ok(FieldReader {
             delimiter: format!("\r\n--{boundary}").into_bytes(),
-            // The first delimiter may lack its line break.
+            // Start with a line break, because the first delimiter may lack its own.
             unread: BytesMut::from(&b"\r\n"[..]),
             field: None,
             form: PostForm::default(),
@@ -130,8 +130,8 @@ impl FormFileReader {
             if Disposition::of(&rest[..header_bytes])?.name == FILE {
                 refuse!(IncorrectNumberOfFilesInPostRequest, "a form must have only one file");
             }
-            // Headers are read only once. Otherwise thousands of delimiters before one blank line would cost
-            // seconds.
+            // Skip past the headers, so that they are scanned only once. Otherwise thousands of delimiters
+            // before one blank line would cost seconds.
             rest = &rest[header_bytes..];
         }
         refuse!(MalformedPOSTRequest, "the form does not end with its boundary")

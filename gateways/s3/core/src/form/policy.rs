@@ -9,8 +9,8 @@ use serde_json::Value;
 use super::{IGNORED, PostForm};
 use crate::refusal::{Result, refuse};
 
-/// The fields that need no condition. A checksum can only restrict an upload, and its signer has not seen the
-/// file.
+/// The form fields that the policy need not have a condition for. Checksums are exempt because they can only
+/// restrict an upload, and the policy's signer has not seen the file.
 const FREE: [&str; 4] = ["awsaccesskeyid", "policy", "signature", "x-amz-signature"];
 const FREE_PREFIXES: [&str; 2] = [IGNORED, "x-amz-checksum-"];
 
@@ -98,8 +98,8 @@ impl Policy {
         Some(())
     }
 
-    /// Checks that the form meets every condition, and that every field has one (S3-1). A missing field is
-    /// empty.
+    /// Checks that the form meets every condition, and that every field has a condition (S3-1). A missing
+    /// field counts as empty.
     pub fn check(&self, form: &PostForm, now: SystemTime) -> Result<()> {
         if now >= self.expires_at {
             refuse!(AccessDenied, "the policy of the form has expired");

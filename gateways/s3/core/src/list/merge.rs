@@ -1,23 +1,24 @@
-//! Merges pages of several maps by key. A key's entries can be under two names, in the living and the dead
-//! map, and in removed directories along its path.
+//! Merges pages of several directory listings by key. A key's entries can be under two file names, among both
+//! the current and the deleted entries, and in removed directories along its path.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use eggs_proto::names::BESIDE;
 
-/// A page of one map, in name order. The page may end partway through the deleted entries of a name.
+/// A page of a directory's current or deleted entries, in name order. The page may end partway through the
+/// deleted entries of a name.
 #[derive(Debug)]
 pub struct MapPage<E> {
-    /// The entries. This is never empty if there are more.
+    /// The page's entries. Never empty if more entries follow.
     pub entries: Vec<(Bytes, E)>,
     pub has_more: bool,
 }
 
-/// The first key for which a map may have more entries.
+/// The point at which a merge stops: the first key for which some listing may have more entries.
 #[derive(Debug, PartialEq, Eq)]
 pub struct MergeBoundary {
-    /// The key's first name. The caller reads this key separately.
+    /// The first of the key's two possible file names. The caller reads this key separately.
     pub name: Bytes,
     /// The next pages begin after this name.
     pub after: Bytes,
@@ -25,9 +26,10 @@ pub struct MergeBoundary {
 
 #[derive(Debug)]
 pub struct Merged<E> {
-    /// All entries of the keys before the cut, by their first names.
+    /// All entries of the keys before the merge boundary (`cut`), keyed by the first of each key's two
+    /// possible file names.
     pub whole: BTreeMap<Bytes, Vec<E>>,
-    /// Where the merge stopped, or `None` if all maps have ended.
+    /// Where the merge stopped, or `None` if all listings have ended.
     pub cut: Option<MergeBoundary>,
 }
 
@@ -46,7 +48,8 @@ pub fn by_key<E>(pages: Vec<MapPage<E>>) -> Merged<E> {
 }
 
 fn cut_at(last: &Bytes) -> MergeBoundary {
-    // Any name between a key's two names contains the byte 1, so no key maps to it.
+    // Any name that sorts between a key's two possible file names contains the byte 1, so no key maps to such
+    // a name.
     let name = last.slice(..last.iter().position(|&byte| byte == BESIDE[0]).unwrap_or(last.len()));
     let second = Bytes::from([&name[..], BESIDE].concat());
     MergeBoundary { name, after: second.max(last.clone()) }

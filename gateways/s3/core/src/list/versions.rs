@@ -8,7 +8,8 @@ use std::collections::VecDeque;
 
 use super::{Item, Lister, Node, Page, Query, Read};
 
-/// Enough for a full page of keys that each have their own directory, and a few seconds of reads.
+/// Maximum number of rounds of reads for one page. This is enough for a full page of keys that each have
+/// their own directory, and takes a few seconds.
 const ROUNDS_MAX: usize = 512;
 
 /// Some versions of a key, newest first. `V` describes a version.
@@ -43,7 +44,7 @@ pub struct Marker {
 #[derive(Debug)]
 pub enum VersionListStep {
     /// Directory reads, each to be answered with [`VersionLister::take`]. They may run concurrently. A page
-    /// must not end between the two names of a key.
+    /// must not end between the two possible file names of a key.
     Directories(Vec<Read>),
     /// A read of about `limit` versions of the marker's key, to be answered with
     /// [`VersionLister::take_versions`].
