@@ -14,7 +14,7 @@ mod snapshot;
 mod source;
 mod state;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use eggs_backup_core::lines::BackupReview;
@@ -24,7 +24,7 @@ use eggs_client::upkeep::ServedPlace;
 use eggs_daemon::BoxFuture;
 use eggs_proto::pb::change_backups::Change;
 use eggs_proto::pb::registry_request::Op;
-use eggs_proto::{BlockServiceId, GroupId, ShardId, Time, flags, pb};
+use eggs_proto::{BlockServiceId, GroupId, ShardId, Time, pb};
 use futures_util::future::{AbortHandle, Abortable};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
@@ -36,8 +36,10 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// Delay between this janitor becoming the chosen (lead) janitor and its first selection of disks for
 /// backups. A starting cluster knows all of its disks by then.
 const FIRST_CHOICE: Duration = Duration::from_secs(1);
-/// A disk on which a backup round has failed is the last choice for backups for this long.
-const FAILED_DISK_PENALTY: Duration = Duration::from_secs(600);
+/// A disk that has failed a round is the last choice for this long. The time is short, because each disk of a
+/// host may fail one round while the host restarts. It doubles with each further failure.
+const PENALTY_MIN: Duration = Duration::from_secs(30);
+const PENALTY_MAX: Duration = Duration::from_secs(600);
 /// Delay between the first backup round to a target and the first scrub of all backup files there. Later
 /// scrubs run daily.
 const FIRST_SCRUB: Duration = Duration::from_secs(3600);
@@ -67,14 +69,13 @@ async fn keep_disks(context: &JanitorContext) {
     let mut maps = context.map.receiver();
     let mut tasks = FuturesUnordered::<Abortable<BoxFuture<'_, ()>>>::new();
     let mut running = BTreeMap::<BlockServiceId, AbortHandle>::new();
-    let mut failed_at = BTreeMap::<BlockServiceId, Instant>::new();
+    let mut failed = FailedDisks::default();
     loop {
         let map = maps.borrow_and_update().clone();
         context.backups.follow_hold(&map, context.now());
-        failed_at.extend(context.backups.failing_disks().into_iter().map(|id| (id, Instant::now())));
-        forget_failures(&mut failed_at, &map);
+        let avoided = failed.update(context.backups.failing_disks(), Instant::now());
         let current = running.keys().copied().collect();
-        let chosen = choose::disks(&map, &current, &failed_at.keys().copied().collect());
+        let chosen = choose::disks(&map, &current, &avoided);
         for &id in chosen.difference(&current) {
             let (handle, registration) = AbortHandle::new_pair();
             context.backups.add_disk(id, context.now());
@@ -94,13 +95,22 @@ async fn keep_disks(context: &JanitorContext) {
     }
 }
 
-/// Forgets the backup failures that say nothing about a disk's health: old failures, and failures of offline
-/// disks. While a host restarts, each of its disks may fail a backup round. The host must get a backup again
-/// as soon as it is back.
-fn forget_failures(failed_at: &mut BTreeMap<BlockServiceId, Instant>, map: &pb::ClusterMapReply) {
-    failed_at.retain(|_, at| at.elapsed() < FAILED_DISK_PENALTY);
-    for offline in map.block_services.iter().filter(|disk| disk.flags & flags::STALE != 0) {
-        failed_at.remove(&BlockServiceId(offline.id));
+/// The disks that have recently failed a round, each with the start and the length of its penalty.
+#[derive(Debug, Default)]
+struct FailedDisks(BTreeMap<BlockServiceId, (Instant, Duration)>);
+
+impl FailedDisks {
+    /// Records the disks whose last round has failed, and returns the disks that are now the last choice.
+    fn update(&mut self, failing: Vec<BlockServiceId>, now: Instant) -> BTreeSet<BlockServiceId> {
+        self.0.retain(|_, (since, penalty)| now < *since + *penalty + PENALTY_MAX);
+        for id in failing {
+            let (since, penalty) = self.0.entry(id).or_insert((now, PENALTY_MIN));
+            if now >= *since + *penalty {
+                *since = now;
+                *penalty = PENALTY_MAX.min(*penalty * 2);
+            }
+        }
+        self.0.iter().filter(|(_, (since, penalty))| now < *since + *penalty).map(|(&id, _)| id).collect()
     }
 }
 
@@ -196,14 +206,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failure_counts_only_against_a_disk_that_stays_online() {
-        let disk = |id, flags| pb::BlockServiceInfo { id, flags, ..Default::default() };
-        let map = pb::ClusterMapReply {
-            block_services: vec![disk(1, 0), disk(2, flags::STALE)],
-            ..Default::default()
-        };
-        let mut failed_at = BTreeMap::from([1, 2].map(|id| (BlockServiceId(id), Instant::now())));
-        forget_failures(&mut failed_at, &map);
-        assert_eq!(failed_at.into_keys().collect::<Vec<_>>(), [BlockServiceId(1)]);
+    fn disk_is_avoided_briefly_after_one_failure_and_longer_after_each_further_one() {
+        let start = Instant::now();
+        let mut failed = FailedDisks::default();
+        for (seconds, fails, is_avoided) in [
+            (0, true, true),
+            (29, true, true),
+            (30, false, false),
+            (31, true, true),
+            (90, false, true),
+            (91, false, false),
+            // The earlier failures are forgotten.
+            (700, true, true),
+            (730, false, false),
+        ] {
+            let failing = if fails { vec![BlockServiceId(1)] } else { Vec::new() };
+            let avoided = failed.update(failing, start + Duration::from_secs(seconds));
+            assert_eq!(avoided.contains(&BlockServiceId(1)), is_avoided, "after {seconds} s");
+        }
     }
 }
