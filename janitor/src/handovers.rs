@@ -42,7 +42,7 @@ async fn round(context: &JanitorContext) {
             };
             let Err(error) = reported else { continue };
             let path = String::from_utf8_lossy(&request.path);
-            tracing::warn!(?path, %error, "cannot transfer the settings to the new tree; retrying");
+            tracing::warn!(?path, %error, "cannot transfer a replaced directory's settings to its replacement; retrying");
         }
         unsettled.extend(request.tops());
     }

@@ -440,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn policy_from_0_1_0_keeps_everything() {
+    fn empty_policy_from_0_1_0_keeps_everything() {
         let old = Policies { snapshot: Some(SnapshotPolicy::default()), ..Policies::default() };
         let above = Retention { kept: Some(keep(DAY)), ..Retention::default() };
         let kept = inherit(own(&old), Some(&above)).unwrap().kept.unwrap();

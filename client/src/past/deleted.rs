@@ -155,7 +155,7 @@ impl Client {
     /// Builds the error for a name that has no recorded deletions. If its deletions may have been purged or
     /// garbage collected, the error also states since when history is complete.
     async fn no_death(&self, directory: InodeId, name: Bytes, what: &str) -> ClientError {
-        let reason = "nothing of that name was deleted here";
+        let reason = "no entry with that name was deleted here";
         // Probe the first nanosecond of 1970, when no names existed. A directory that has lost history
         // rejects that instant, and reports the earliest instant for which it can answer.
         let want = PathWalkOptions { at: Time::ZERO.next(), ..PathWalkOptions::default() };

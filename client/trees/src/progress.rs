@@ -84,7 +84,7 @@ impl Progress {
 
     /// Returns a callback through which the client reports its position in a file. The first `before` bytes
     /// were copied by an earlier run. `share` is the fraction of the bytes that is actually sent, the rest
-    /// being holes.
+    /// being holes. Only that fraction counts against the bandwidth limit.
     pub(crate) fn counter(&self, mut before: u64, share: f64) -> impl FnMut(u64) + Send + use<> {
         let progress = self.clone();
         progress.counts.bytes.fetch_add(before, Relaxed);

@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn directories_are_left_after_their_children() {
+    async fn walk_finishes_a_directory_after_its_children() {
         let recorder = Arc::new(RecordingVisitor::default());
         visit(recorder.clone(), "r".into()).await.unwrap();
         let log = recorder.log.lock();

@@ -62,7 +62,7 @@ impl WritableFiles {
         self.files.lock().get(&node).map(|(_, file)| file.clone())
     }
 
-    /// Returns an identity for a file that the cluster does not know yet.
+    /// Returns the identity, which all versions of a file share, for a file that is not in the cluster yet.
     pub async fn number(&self) -> Result<u64, MountCallError> {
         if let Some(number) = self.numbers.lock().next() {
             return Ok(number);

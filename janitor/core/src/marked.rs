@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn deleted_version_is_restriped_only_if_it_is_the_last_and_its_data_is_shared() {
+    fn deleted_version_is_restriped_only_if_it_is_the_last_marked_and_its_data_is_shared() {
         // Identity, dead, lent.
         let marks = [(7, true, true), (8, false, false), (7, true, true), (9, true, true), (9, true, false)];
         let mark =

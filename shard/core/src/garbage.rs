@@ -66,7 +66,7 @@ pub(crate) fn list(
     let from = after(&schema::eden_key(InodeId(op.after_file)));
     scan(view, &from, &prefix_end(&[schema::EDEN]), |key, value| {
         let Some(Key::Eden(file)) = Key::parse(key) else {
-            return Err(TableError("a key of the eden table is invalid".to_owned()));
+            return Err(TableError("a key in the table of unfinished files is invalid".to_owned()));
         };
         let row: pb::EdenRow = schema::decode(value.clone())?;
         let waiting = GarbageWait::of(&row, &meta, op.horizon);

@@ -361,7 +361,7 @@ fn list_eden(view: &dyn Table, op: &pb::ListEden) -> Result<pb::ListEdenReply, O
             return Ok(false);
         }
         let Some(Key::Eden(file)) = Key::parse(key) else {
-            return Err(TableError("a key of the eden table is invalid".to_owned()));
+            return Err(TableError("a key in the table of unfinished files is invalid".to_owned()));
         };
         let row: pb::EdenRow = schema::decode(value.clone())?;
         // Skip reserved placements, which users do not regard as unfinished files.

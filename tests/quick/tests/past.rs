@@ -180,10 +180,10 @@ fn undelete_reports_directories_with_purged_entries() {
     ctl.ok("purge /d/below/purged --yes");
 
     let words = format!("undelete -r --at {then} /d");
-    let dry = ctl.refused(&format!("{words} --dry-run"), &["/d/below: ", "not kept", "Z", "the rest"]);
+    let dry = ctl.refused(&format!("{words} --dry-run"), &["/d/below: ", "not kept", "Z", "the remaining entries"]);
     assert!(dry.text().contains(" 3 files, "), "{}", dry.text());
     assert_eq!(ctl.names("/d"), ["below", "whole"]);
-    let done = ctl.refused(&format!("{words} --json"), &["/d/below: ", "not kept", "Z", "the rest"]);
+    let done = ctl.refused(&format!("{words} --json"), &["/d/below: ", "not kept", "Z", "the remaining entries"]);
     let report = done.json();
     assert_eq!((&report["files"], &report["refused"]), (&3.into(), &1.into()), "{report}");
     assert_eq!(ctl.names("/d"), ["below", "f", "whole"]);
@@ -257,7 +257,7 @@ fn undelete_without_a_time_reports_directories_with_purged_entries() {
     ctl.ok("rm -r /d");
     purge_in(&up, below, "purged");
 
-    let missing = ["/d/below: ", "not kept", "Z", "the rest"];
+    let missing = ["/d/below: ", "not kept", "Z", "the remaining entries"];
     let dry = ctl.refused("undelete -r --dry-run /d", &missing);
     assert!(dry.text().contains(" 3 files, "), "{}", dry.text());
     let report = ctl.refused("undelete -r --json /d", &missing).json();
@@ -283,7 +283,7 @@ fn undelete_reports_purged_entries_of_a_tree_that_was_deleted_one_by_one() {
     ctl.ok("rm /d/second");
     ctl.ok("rmdir /d");
     purge_in(&up, directory, "first");
-    ctl.refused("undelete -r /d", &["/d: ", "not kept", "Z", "the rest"]);
+    ctl.refused("undelete -r /d", &["/d: ", "not kept", "Z", "the remaining entries"]);
     assert_eq!(ctl.names("/d"), ["second"]);
     up.stop();
 }

@@ -192,7 +192,7 @@ fn other_format_versions_are_rejected_with_a_clear_error() {
         bytes[8] = version;
         fs::write(&path, bytes).unwrap();
         let error = files.latest(GROUP).unwrap_err().to_string();
-        assert!(error.contains(&format!("version {version}, this build reads version 2")), "{error}");
+        assert!(error.contains(&format!("version {version}, but this build reads version 2")), "{error}");
     }
 }
 

@@ -176,7 +176,7 @@ impl PeerHandler {
         }
         let from = StoreId(greeting.from_store);
         if from == shared.store || from.0 == 0 {
-            return Err(refused("the peer claims to be this store"));
+            return Err(refused("the peer has no store id, or claims to be this store"));
         }
         if shared.stopped.is_cancelled() {
             return Err(refused(STOPPED));

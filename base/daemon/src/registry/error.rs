@@ -73,7 +73,7 @@ pub enum JoinError {
     AnotherCluster { address: String, theirs: ClusterId, ours: ClusterId },
     #[error("no shuckle address was given")]
     NoAddress,
-    #[error("stopped while waiting for shuckle at {address}")]
+    #[error("stopped while waiting for the registry at {address}")]
     Stopped { address: String },
 }
 

@@ -200,7 +200,7 @@ mod tests {
              shards       256 of 256 served\n             b at b:5000: 0-255\n\
              coordinator  led by b at b:5000, 0 transactions in flight\n\
              registry     led by b at b:5000\n\
-             replicas     3 of each; 258 of 258 groups have all replicas and a leader\n\
+             replicas     3 per group; 258 of 258 groups have all replicas and a leader\n\
              disks        2 of 2 accept new blocks"
         );
         map.access = Some(pb::Access { closed: true, ..pb::Access::default() });

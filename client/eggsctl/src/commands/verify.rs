@@ -221,6 +221,6 @@ mod tests {
         verified.lost = true;
         assert!(file_message(&verified).ends_with("; DATA IS LOST"));
         verified.findings.push(finding("unreachable"));
-        assert!(file_message(&verified).ends_with("unless the unreachable disks come back"));
+        assert!(file_message(&verified).ends_with("unless the unreachable disks come back online"));
     }
 }

@@ -159,7 +159,7 @@ mod tests {
         assert!(advice(DeploymentKind::Usual, &silent).contains("eggs-blockd"));
         assert!(!advice(DeploymentKind::OneProcess, &silent).contains("eggs-blockd"));
         let in_containers = advice(DeploymentKind::Containers, &map);
-        assert!(in_containers.contains("after both of these:\n  eggsctl disk remove --yes --wait 0x"));
+        assert!(in_containers.contains("both of these commands:\n  eggsctl disk remove --yes --wait 0x"));
         assert!(!in_containers.contains("--host b"));
     }
 }

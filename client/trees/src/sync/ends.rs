@@ -126,7 +126,7 @@ pub(crate) enum WriteEnd {
 }
 
 impl WriteEnd {
-    /// Returns the subdirectory `name`. `self` must come from [`super::copier::Copier::arrive`].
+    /// Returns the subdirectory `name`. `self` must come from [`super::copier::Copier::open_destination`].
     pub(crate) fn below(&self, name: &[u8]) -> WriteEnd {
         match self {
             WriteEnd::Local(path) => WriteEnd::Local(path.join(OsStr::from_bytes(name))),

@@ -111,6 +111,6 @@ async fn error_for_taken_over_disks_names_the_restored_directory() {
     fs::create_dir(&new).unwrap();
     write_restored(&new, cluster, &[disk]).unwrap();
     let error = Cluster::start(config(&old, None)).await.unwrap_err().to_string();
-    assert!(error.contains("has taken over 1 of the disks"), "{error}");
+    assert!(error.contains("has taken over 1 of this cluster's disks"), "{error}");
     assert!(error.ends_with(&format!("eggsctl up --data {}", new.display())), "{error}");
 }

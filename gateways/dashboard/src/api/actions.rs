@@ -336,7 +336,7 @@ mod tests {
         assert!(of(&map, Verb::ForgetDisk, &id).refusal.unwrap().contains("not empty"));
         assert_eq!(of(&map, Verb::UndrainDisk, &id).warning, None);
         assert!(
-            of(&map, Verb::DrainHost, "b").warning.unwrap().contains("No other host can take 258 replicas")
+            of(&map, Verb::DrainHost, "b").warning.unwrap().contains("No other host can take over 258 replicas")
         );
         for action in [Verb::DrainHost, Verb::DrainDisk] {
             let refused = effect(&map, &defaults(), &ClusterAction { action, target: "nowhere".to_owned() });
@@ -376,7 +376,7 @@ mod tests {
         assert_eq!(drain_warning(2, None).unwrap(), "Afterwards, files have only one copy.");
         let exact = pb::Shape { data: 4, parity: 2, storage_class: 3, ..Default::default() };
         assert_eq!(drain_warning(7, Some(exact.clone())), None);
-        assert!(drain_warning(6, Some(exact)).unwrap().contains("4+2 cannot leave"));
+        assert!(drain_warning(6, Some(exact)).unwrap().contains("4+2 cannot be moved off"));
     }
 
     #[test]

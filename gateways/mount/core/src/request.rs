@@ -358,7 +358,7 @@ pub enum Answer {
     Snapshots(BTreeMap<Bytes, Past>),
     /// The directory was removed or is being removed. Carries the current cluster time.
     Gone(Time),
-    /// A reserved identity, and this host's current time.
+    /// A reserved file identity (the number that all versions of a file share), and this host's current time.
     Number(u64, Time),
     IsRenaming(bool),
     Target(Bytes),

@@ -20,7 +20,7 @@ impl RunningMount {
                 self.names().move_to_anchor(node, links);
                 true
             }
-            // The file's next publication will find out whether it has hard links.
+            // Assume hard links unless the cluster refused the request. The next publication finds out.
             Err(error) => error.refusal().is_none(),
         }
     }

@@ -293,7 +293,7 @@ fn removed_directory_is_collected_once_empty_and_unlocked() {
 }
 
 #[test]
-fn limit_on_files_kept_alive_applies_to_the_whole_request() {
+fn limit_on_files_protected_by_readers_applies_to_the_whole_request() {
     let mut shard = Shard::raised();
     let hold = |files| Op::HoldFiles(pb::HoldFiles { files: vec![1; files], ..Default::default() });
     let error = shard.prepare(vec![hold(BATCH_OPS_MAX), hold(1)], false).unwrap_err();

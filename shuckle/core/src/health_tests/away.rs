@@ -128,7 +128,7 @@ fn lost_disk_finding_names_its_host_and_repair_start() {
     assert_eq!(registry.about_disks(), no_janitor);
     registry.janitor(1, Vec::new(), Vec::new());
     assert_eq!(registry.about_disks(), lost(""), "as with a janitor of an earlier version");
-    let by_people = "; repair begins only with `eggsctl disk remove`";
+    let by_people = "; repair will not begin until you run `eggsctl disk remove`";
     for (hold, rest) in [
         (pb::RepairHold::TooMany, format!("{by_people}: too many disks are down")),
         (pb::RepairHold::Manual, format!("{by_people}: automatic removal of disks is turned off")),

@@ -62,7 +62,7 @@ fn directories_on_one_device_are_lost_together() {
             "all {disks} {EVERYTHING}: losing it loses everything; add a bucket, or a --disk on another device"
         )
     };
-    let single = "the metadata has no replica to spare";
+    let single = "the metadata has no spare replica";
     for (replicas, disks, said) in [
         (&[9][..], &[9; 8][..], format!("no host and no device; {}", all(8))),
         (&[9, 9, 9], &[9; 9], format!("any 1 host, but no device; {}", all(9))),
@@ -90,7 +90,7 @@ fn directories_on_one_device_are_lost_together() {
 
 #[test]
 fn backup_counts_only_if_it_and_the_blocks_survive_the_metadata_device() {
-    let restore = "if the metadata's device is lost, restore from the backup of 4 s ago";
+    let restore = "if the metadata's device is lost, restore from the backup taken 4 s ago";
     let mut real = backed_up(cluster(&[9], &[1, 2, 3, 4, 5, 6]), 1, 4);
     assert_eq!(can_lose(&real), format!("any 2 disks, but no host; {restore}"));
     let three = backed_up(cluster(&[9, 9, 9], &[1, 2, 3, 4, 5, 6]), 1, 4);
@@ -117,7 +117,7 @@ fn backup_counts_only_if_it_and_the_blocks_survive_the_metadata_device() {
     );
     assert_eq!(
         can_lose(&backed_up(laptop, 50, 360)),
-        format!("{all}: if it is lost, restore from the backup of 6 min ago in s3://b/p")
+        format!("{all}: if it is lost, restore from the backup taken 6 min ago in s3://b/p")
     );
 }
 

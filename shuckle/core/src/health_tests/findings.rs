@@ -148,14 +148,14 @@ const FAULTS: &[Fault] = &[
         });
     }),
     (Kind::ClockOff, Healthy, "+200 ms", |map| map.stores[0].clock_offset = 200_000_000),
-    (Kind::ClockOff, Degraded, "+700 ms: it does not lead", |map| map.stores[0].clock_offset = 700_000_000),
+    (Kind::ClockOff, Degraded, "+700 ms: the host cannot be a leader", |map| map.stores[0].clock_offset = 700_000_000),
     (Kind::ClockAhead, Healthy, "0.2 s ahead", |map| map.stores[0].clock_lead = SECOND / 5),
     (Kind::ClockAhead, Degraded, "60.0 s ahead", |map| map.stores[0].clock_lead = 60 * SECOND),
     (Kind::NetworkCut, Degraded, "a does not reach b", |map| {
         map.cuts.push(pb::Cut { from: "a".into(), to: "b".into() });
     }),
     (Kind::LocalAddress, Degraded, "127.0.0.1:1", |map| map.stores[0].address = "127.0.0.1:1".into()),
-    (Kind::NotCreated, Unavailable, "shards wait for 3 hosts", |map| map.groups.clear()),
+    (Kind::NotCreated, Unavailable, "shards are waiting for 3 hosts", |map| map.groups.clear()),
     (Kind::NoLeader, Unavailable, "no live leader: shard 0", |map| {
         map.groups[0].alive = false;
         map.groups[0].last_seen = 0;
@@ -166,7 +166,7 @@ const FAULTS: &[Fault] = &[
     }),
     (Kind::NewLeader, Degraded, "new leader", |map| map.suspects_cut = true),
     (Kind::SingleReplica, Healthy, "only one copy", |map| map.replicas = 1),
-    (Kind::SingleReplica, Healthy, "until `eggsctl restore`", |map| {
+    (Kind::SingleReplica, Healthy, "until you run `eggsctl restore`", |map| {
         map.replicas = 1;
         backups(map);
         map.block_services[0].device = 7;
@@ -235,7 +235,7 @@ const FAULTS: &[Fault] = &[
     (Kind::QuotaNearlyFull, Healthy, "1 quota is nearly full: /q", |map| {
         limits(map).nearly_full = pb::CountedPaths::of(["/q"]);
     }),
-    (Kind::WithoutParity, Healthy, "(5 spans): the policy span asks for that in /p", |map| {
+    (Kind::WithoutParity, Healthy, "(5 spans): the `span` policy specifies this in /p", |map| {
         let shape = Some(pb::Shape { data: 1, storage_class: 3, ..Default::default() });
         spread_disks(map).counts.get_or_insert_default().shapes.push(pb::ShapeCount {
             shape,
@@ -260,7 +260,7 @@ const FAULTS: &[Fault] = &[
     (Kind::BackupLate, Degraded, "for 30 min: denied", |map| backup_bucket(map, 30, Some(31), "denied")),
     (Kind::BackupIncomplete, Healthy, "has not finished", |map| backup_bucket(map, 1, None, "")),
     (Kind::BackupIncomplete, Degraded, "all files yet: denied", |map| backup_bucket(map, 1, None, "denied")),
-    (Kind::BackupIncomplete, Degraded, "lacks the contents", |map| backup_bucket(map, 1, Some(60), "denied")),
+    (Kind::BackupIncomplete, Degraded, "is missing file contents", |map| backup_bucket(map, 1, Some(60), "denied")),
     (Kind::DrillFailed, Degraded, "from b:/disks/01, has failed: damaged", |map| {
         let drill = pb::BackupDrill { block_service: 1, problem: "damaged".into(), ..Default::default() };
         map.backup_settings.get_or_insert_default().drill = Some(drill);
@@ -293,7 +293,7 @@ const FAULTS: &[Fault] = &[
     (Kind::HotShard, Healthy, "shard 7 is hot: it gets 100 %", |map| {
         map.groups[7].requests_per_second = 1000;
     }),
-    (Kind::HotShard, Healthy, "shard 7 is heavy: it has 256 times", |map| map.groups[7].weight = 1 << 20),
+    (Kind::HotShard, Healthy, "shard 7 is oversized: it has 256 times", |map| map.groups[7].weight = 1 << 20),
     (Kind::BlockLimit, Degraded, "b:/disks/01 has 950 of 1,000", |map| {
         (map.block_services[0].blocks, map.block_services[0].blocks_max) = (950, 1000);
     }),
@@ -319,7 +319,7 @@ const FAULTS: &[Fault] = &[
             fitted(map).shapes.push(pb::ShapeCount { shape: Some(shape), spans: 5, files: 5 });
         },
     ),
-    (Kind::LayoutTooWide, Healthy, "4+2 would be lost with one host", |map| {
+    (Kind::LayoutTooWide, Healthy, "4+2 would be lost if one host failed", |map| {
         fitted(map);
         expose(map);
         map.block_services[..5].iter_mut().for_each(|disk| disk.failure_domain = "d1".to_owned());
@@ -355,7 +355,7 @@ const FAULTS: &[Fault] = &[
     (Kind::DiskErrors, Healthy, "working again after failed writes", |map| {
         (map.block_services[0].io_errors, map.block_services[0].io_errors_overcome) = (2, 2);
     }),
-    (Kind::SlowDisk, Healthy, "1 disk slow, with up to 80 ms for a write: b:/disks/01", |map| {
+    (Kind::SlowDisk, Healthy, "1 disk slow, taking up to 80 ms per write: b:/disks/01", |map| {
         // The second disk shares its device with a fast disk, and the fourth is alone in its class.
         let disks = [(80, 1, 3), (90, 2, 3), (9, 2, 3), (99, 3, 2), (10, 4, 3), (40, 5, 3), (8, 6, 3)];
         for (disk, (millis, device, class)) in map.block_services.iter_mut().zip(disks) {

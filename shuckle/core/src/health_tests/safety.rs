@@ -123,7 +123,7 @@ fn missing_disks_and_replicas_reduce_the_reported_fault_tolerance() {
     map.spans = Some(pb::ClusterSpans::default());
     assert_eq!(Safety::of(&map).to_string(), "any 1 host");
     map.stores[0].alive = false;
-    assert_eq!(Safety::of(&map).to_string(), "no host; the metadata has no replica to spare");
+    assert_eq!(Safety::of(&map).to_string(), "no host; the metadata has no spare replica");
 }
 
 #[test]

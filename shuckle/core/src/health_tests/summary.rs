@@ -133,7 +133,7 @@ fn replica_groups_waiting_for_hosts_report_how_many_they_need() {
     registry.ok(&Beat::new(21, StoreCrossdir, "a").op());
     let texts = registry.texts();
     for begin in
-        ["shards wait for 3 hosts, 1 registered (a)", "the coordinator waits for 3 hosts, 1 registered (a)"]
+        ["shards are waiting for 3 hosts, 1 registered (a)", "the coordinator is waiting for 3 hosts, 1 registered (a)"]
     {
         assert!(texts.iter().any(|text| text.starts_with(begin)), "{begin}: {texts:?}");
     }
@@ -150,7 +150,7 @@ fn cluster_time_ahead_of_all_clocks_is_reported_once() {
         }
         registry.texts()
     };
-    let text = "the cluster's time is 48.2 s ahead of its hosts' clocks, until they have caught up: a wrong clock has moved it";
+    let text = "the cluster's time is 48.2 s ahead of its hosts' clocks, until they have caught up: an incorrect clock moved it forward";
     assert_eq!(say(48_200_000_000), [text]);
     assert_eq!(say(900_000_000), [""; 0], "within the normal difference between good clocks");
 }
@@ -172,7 +172,7 @@ fn clock_offsets_store_problems_and_drains_are_reported() {
         registry.texts(),
         [
             "shard on host b: the disk is slow",
-            "the clock of host b is off by -730 ms: it does not lead",
+            "the clock of host b is off by -730 ms: the host cannot be a leader",
             "draining host c: 258 replicas still to move, 258 of them wait for another live host that can take them"
         ]
     );

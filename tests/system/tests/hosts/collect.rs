@@ -356,7 +356,7 @@ fn undelete_reports_only_entries_of_the_removal_as_missing() {
     ctl.ok("rm /d/below/g");
     collect();
     ctl.ok("rm -r /d");
-    ctl.refused("undelete -r /d", &["/d/below: ", "not kept", "the rest"]);
+    ctl.refused("undelete -r /d", &["/d/below: ", "not kept", "the remaining entries"]);
     assert_eq!(ctl.names("/d"), ["below", "f"]);
     up.stop();
 }

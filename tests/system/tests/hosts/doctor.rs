@@ -131,7 +131,7 @@ fn doctor_reports_real_faults_and_nothing_else() {
             "hosts: host host-b unreachable",
             "the coordinator cannot work without host host-b",
             &format!("this machine cannot reach {closed}: connection refused"),
-            &format!("several versions: 0.0.1 at {old}"),
+            &format!("different versions: 0.0.1 at {old}"),
             "hosts that run an earlier version",
             "10+4 needs 14 FLASH disks",
             "no redundancy left in 1 file",

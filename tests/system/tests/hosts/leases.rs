@@ -188,7 +188,7 @@ fn keys_are_set_compared_watched_and_expire() {
     let second =
         ctl.run_with(["key", "put", "--json", "--if", first.trim(), "/d/a", "-"], b"\xff\0").ok().json();
     ctl.refused(&format!("key rm --if {first} /d/a"), &["changed"]);
-    ctl.run_with(["key", "put", "/d/a", "-"], &[0; 4097]).refused(&["at most 4096 bytes"]);
+    ctl.run_with(["key", "put", "/d/a", "-"], &[0; 4097]).refused(&["cannot exceed 4096 bytes"]);
     assert_eq!(ctl.ok("key get /d/a").stdout, b"\xff\0");
     assert_eq!(ctl.ok("key ls --json /d").json()[0]["number"], second["number"]);
     wait_for_output(&watch, r#""value_hex":"ff00""#);

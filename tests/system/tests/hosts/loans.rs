@@ -167,7 +167,7 @@ fn copies_that_share_data_outlive_their_sources_and_leak_no_blocks() {
         cluster.change("/c/changed", "/c/changed", n * 400_001, &bytes(100 + n * 9000, n as u64));
     }
     let said = cluster.purge("/a/source");
-    assert!(said.contains("3.0 MiB of 1 file stay stored"), "{said}");
+    assert!(said.contains("3.0 MiB of 1 file remain stored"), "{said}");
     assert_eq!(ctl.assert_clean()["nameless_files"], 1);
 
     cluster.lose_a_disk();

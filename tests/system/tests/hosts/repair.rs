@@ -208,7 +208,7 @@ fn disks_beyond_lost_max_are_not_written_off() {
 fn a_drained_disk_is_emptied_and_can_come_back() {
     let cluster = Cluster::start(&EAGER);
     let id = cluster.listed("04")["id"].as_str().unwrap().to_owned();
-    cluster.ctl().refused(&format!("disk decommission {id}"), &["can be read", "disk drain"]);
+    cluster.ctl().refused(&format!("disk decommission {id}"), &["still readable", "disk drain"]);
     let _ = cluster.ctl().run(["disk", "drain", &id, "--wait"]).code(0);
     cluster.wait_until_empty(&["04"]);
     until("its blocks are erased", LIMIT, || (cluster.listed("04")["blocks"] == 0).then_some(()));
@@ -423,7 +423,7 @@ fn repairs_without_space_do_not_block_other_repairs() {
     let path = |disk: &str| cluster.disk(disk).display().to_string();
     let four = ["00", "01", "02", "03"].map(path);
     let drained = cluster.ctl().run([&["disk".to_owned(), "drain".to_owned()][..], &four].concat()).code(0);
-    drained.says(&["warning: 4+2 needs 6 FLASH disks, there are 4"]);
+    drained.says(&["warning: 4+2 needs 6 FLASH disks, but there are 4"]);
     cluster.ctl().run(["disk", "decommission", "--yes", &path("04")]).code(0).says(&["there are 3"]);
     until("only what has no room is left", LIMIT, || {
         let stuck = |task: &&Value| {

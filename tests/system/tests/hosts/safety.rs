@@ -119,7 +119,7 @@ fn next_host_may_stop_after_status_wait_returns() {
     may_stop(&hosts.name(2), 0);
     may_stop("nobody", 2);
     let removal = ctl.run(["host", "may-remove", &hosts.name(2), "nobody"]).code(1).text();
-    assert!(removal.contains("--disks\nnobody is no host"), "{removal}");
+    assert!(removal.contains("--disks\nnobody is not a member"), "{removal}");
     hosts.launch_host(2);
     let exposed = format!("20 files would be lost with {}, 20 with {}", hosts.name(0), hosts.name(1));
     until("the exposed files are the only problem", LIMIT, || {
@@ -194,7 +194,7 @@ fn status_suggests_restoring_a_backup_from_another_device() {
     let up = Up::start_with(&folder.path().join("data"), &disks.each_ref().map(String::as_str));
     let ctl = up.ctl();
     ctl.run_with(["put", "-", "/f"], &bytes(5000, 1)).ok();
-    let said = "no host and no device; 3 disks share one device; if the metadata's device is lost, restore from the backup of ";
+    let said = "no host and no device; 3 disks share one device; if the metadata's device is lost, restore from the backup taken ";
     until("a backup counts", LIMIT, || can_lose(&ctl).starts_with(said).then_some(()));
     wait(&ctl);
     up.stop();

@@ -54,7 +54,7 @@ fn invalid_settings_are_refused_before_creating_a_folder() {
         ("eggs-blockd", r#"disk = "a, b""#, "PATH:CLASS"),
         ("eggs-blockd", "disk = []", "the list is empty"),
         ("eggs-shard", "shuckle = []", "the list is empty"),
-        ("eggs-shuckle", r#"data = "$HOME/eggs""#, "the whole path"),
+        ("eggs-shuckle", r#"data = "$HOME/eggs""#, "the full path"),
         ("eggs-shuckle", r#"log = "info debug""#, "not a valid log filter"),
     ] {
         fs::write(&config, setting).unwrap();

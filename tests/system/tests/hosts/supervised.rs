@@ -16,7 +16,7 @@ use eggs_tests::{
 };
 use rustix::process::Signal;
 
-const IS_STUCK: &str = "makes no progress";
+const IS_STUCK: &str = "making no progress";
 
 /// Mock of systemd's side of the watchdog. Like systemd it reads continuously, because the socket holds only
 /// ten messages and a daemon would otherwise block while reporting readiness.

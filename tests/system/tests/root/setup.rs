@@ -113,7 +113,7 @@ fn three_hosts_and_a_replacement(options: &str) {
     let joins = first.init(options);
     second.refused(&joins[0].replace("/srv/0", "/etc"), "needs an empty directory");
     second.refused(&format!("{} --name eggs1", joins[0]), "the cluster already has a host eggs1");
-    assert!(second.ok(&joins[0]).contains("waits for 1 more host"));
+    assert!(second.ok(&joins[0]).contains("is waiting for 1 more host"));
     third.ok(&format!("echo {} | eggsctl host join {options}", joins[1].split(' ').nth(3).unwrap()));
     let sum = third.store();
     first.assert_whole(&sum, 9);

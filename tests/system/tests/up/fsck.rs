@@ -115,7 +115,7 @@ fn each_kind_of_damage_is_found_and_named() {
         let text = |id: InodeId| id.to_string();
         has("orphan", "shard 77", &[text(orphan), text(a)]);
         let two = found.iter().find(|(invariant, ..)| invariant == "two names").unwrap();
-        let mut names = [two.1.as_str(), two.2.split(' ').nth(3).unwrap()];
+        let mut names = [two.1.as_str(), two.2.split(' ').next_back().unwrap()];
         names.sort_unstable();
         assert_eq!(names, ["/a/b", "/c/again"], "{two:?}");
         has("wrong owner", "/c/again", &[text(b), text(c), text(a)]);

@@ -170,7 +170,7 @@ fn rollback_restores_settings_or_reports_why_not() {
         }
         let rolled_back = run(&format!("sync --at s {options} eggs:T eggs:T"));
         match why {
-            Some(why) => rolled_back.says(&[&format!("{top}/a: its quota did not come back"), why]),
+            Some(why) => rolled_back.says(&[&format!("{top}/a: its quota could not be restored"), why]),
             None => {
                 drop(rolled_back.ok());
                 assert_eq!(ctl.names(&top), ["a", "kept"], "{changes}");

@@ -44,7 +44,7 @@ fn oldest_history_outside_snapshots_is_collected_first() {
         delete_new(path);
     }
 
-    ctl.refused("quota set /q --history 3500", &["permanently removes", "--yes"]);
+    ctl.refused("quota set /q --history 3500", &["permanently remove ", "--yes"]);
     ctl.ok("quota set /q --history 3500 --yes");
     // Programs that know only the byte and file limits leave the other limits unchanged.
     runtime().block_on(async {
@@ -77,7 +77,7 @@ fn doctor_reports_full_quotas_and_directories_without_parity() {
     until("doctor names both", TOO_LONG, || {
         let said = ctl.run(["doctor", "--json"]).text();
         let words =
-            ["1 quota is nearly full: /lab/a/sub (95 % of its bytes)", "asks for that in /, /scratch"];
+            ["1 quota is nearly full: /lab/a/sub (95 % of its bytes)", "specifies this in /, /scratch"];
         words.iter().all(|words| said.contains(words)).then_some(())
     });
     let problems = ctl.run(["doctor", "--json"]).json()["problems"].to_string();

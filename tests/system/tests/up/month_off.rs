@@ -47,7 +47,7 @@ fn new_files_get_the_right_date_once_the_clock_is_synchronized() {
     let up = start(folder.path(), 0);
     let ctl = up.ctl();
     let status = || ctl.run(["status"]).text();
-    let advice = ["or the cluster was off for that long", "run `eggsctl gc run --trust-clock` now"];
+    let advice = ["or the cluster was down for that long", "run `eggsctl gc run --trust-clock` now"];
     until("status names the next step", TOO_LONG, || {
         let status = status();
         advice.iter().all(|words| status.contains(words)).then_some(())
@@ -60,7 +60,7 @@ fn new_files_get_the_right_date_once_the_clock_is_synchronized() {
     assert!(u128::from(created_at) >= before.as_nanos());
     until("the doubt ends without a command", TOO_LONG, || {
         let status = status();
-        (status.contains("was off for 31 days") && !status.contains("jumped")).then_some(())
+        (status.contains("was down for 31 days") && !status.contains("jumped")).then_some(())
     });
     up.stop();
 }

@@ -71,7 +71,7 @@ fn new_tree_replaces_old_tree() {
     ctl.refused("publish /site /other/x", &["/other/x: not a directory"]);
     ctl.refused(
         "publish /other /site",
-        &["/site", "only be replaced by another directory", "moves /other into it"],
+        &["/site", "only be replaced by a directory", "moves /other into it"],
     );
     assert_is(&ctl, "/site", "four");
     assert_eq!(ctl.names("/"), ["old", "other", "site", "work"]);

@@ -205,7 +205,7 @@ fn start_warns_when_earlier_s3_or_address_options_are_missing() {
     Up::ready(Process::spawn("up", &mut first), &data).stop();
     let _detached = Detached(&data);
     let said = up_in(folder.path(), &data, &["--detach"]).code(0).stderr;
-    assert!(said.contains("an earlier start had --listen 0.0.0.0:0 --advertise 127.0.0.1:"), "{said}");
+    assert!(said.contains("previously started with --listen 0.0.0.0:0 --advertise 127.0.0.1:"), "{said}");
     assert!(
         said.contains("S3 is off, but the cluster was previously started with --s3 127.0.0.1:0"),
         "{said}"

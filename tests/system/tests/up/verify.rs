@@ -133,7 +133,7 @@ fn verify_reports_lost_files_in_history() {
         &ctl.run(["verify", "-r", "/", "--history"]).code(1),
         &["/moved (in history, until ", "DATA IS LOST"],
     );
-    let _ = ctl.run(["verify", "--history", "/d/tree"]).refused(&["/d/tree", "is a directory"]);
+    let _ = ctl.run(["verify", "--history", "/d/tree"]).refused(&["/d/tree", "was a directory"]);
     for path in ["/d/never", "/d/moved"] {
         let _ = ctl.run(["verify", "--history", path]).refused(&[path, "no such file or directory"]);
     }

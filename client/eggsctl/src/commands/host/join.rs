@@ -222,7 +222,7 @@ mod tests {
         let addresses = ["eggs1:5000".to_owned(), "eggs2:5000".to_owned()];
         assert_eq!(
             next_steps("07", Path::new("/var/lib/eggsfs/secret"), &addresses),
-            "/var/lib/eggsfs/secret has the secret of cluster 07\n\
+            "/var/lib/eggsfs/secret contains the secret of cluster 07\n\
              next, on this host:\n  \
                chown eggsfs: /var/lib/eggsfs/secret\n  \
                in /etc/eggsfs, set `peers` (shuckle.toml) and `shuckle` (the other files) to the addresses of all hosts, this one's too; the others: [\"eggs1:5000\", \"eggs2:5000\"]\n  \

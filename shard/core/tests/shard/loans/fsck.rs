@@ -47,7 +47,7 @@ fn fsck_finds_damaged_shared_ranges_and_references() {
     let garbage =
         pb::EdenRow { expired: true, borrower: first.0, lenders: vec![far(1)], ..Default::default() };
     for ((key, value), invariant, words) in [
-        ((schema::loan_key(first, second), None), "LN-1", "without a loan"),
+        ((schema::loan_key(first, second), None), "LN-1", "without a recorded shared reference"),
         ((schema::file_key(first), None), "LN-1", "which does not exist"),
         ((schema::file_key(first), None), "LN-1", "is shared with"),
         (pieces(&|row| row.pieces[0].source_offset = 1), "LN-1", "ends after its source"),

@@ -37,7 +37,7 @@ fn old_clients_never_get_incomplete_spans_of_a_file_with_shared_data() {
 
 /// SH-21. A 0.2.0 leader refuses none of these operations, and its replicas ignore what they do not know.
 #[test]
-fn sharing_requires_its_level() {
+fn sharing_data_requires_an_upgraded_shard() {
     let mut shard = Shard::at_level(LEVEL_PAST);
     let base = shard.put(ROOT, "f", b"a");
     let file = eden(shard.ok(start(ROOT, None)));

@@ -76,7 +76,7 @@ fn cluster_copy_that_starts_first_is_read_only() {
     let (copy, ctl) = cloud.up();
     drop(put(&ctl, "/c/new", &bytes(SMALL, 2)).code(1));
     ctl.ok("mv /e/old /e/new");
-    until_listed(&ctl, "exports are paused, because this cluster runs from a copy");
+    until_listed(&ctl, "exports are paused, because this cluster is running from a copy");
     override_cluster_guard(&ctl);
     until_listed(&ctl, "was copied");
     assert_eq!(cloud.keys("mirror"), ["old"]);

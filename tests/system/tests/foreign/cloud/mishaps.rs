@@ -216,7 +216,7 @@ fn clock_is_a_little_wrong_at_a_start(site: &mut Site) {
     site.stop();
     site.set_clock("+7d");
     site.start();
-    site.until_status_says(&["was off for 7 days"]);
+    site.until_status_says(&["was down for 7 days"]);
     site.set_clock("+0");
     site.assert_in_doubt(&["jumped 7 days back"]);
     site.run("gc run --trust-clock");

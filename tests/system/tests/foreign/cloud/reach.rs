@@ -106,7 +106,7 @@ fn credentials_and_ca_bundle_come_from_environment_then_profile() {
     ctl.ok(sync);
     assert_no_secret(&with(&ctl, "AWS_PROFILE", "wrong").refused(sync, &["SignatureDoesNotMatch"]).stderr);
     with(&ctl, "AWS_PROFILE", "absent").refused(sync, &["no credentials", "'absent'"]);
-    with(&ctl, "AWS_CA_BUNDLE", &path("s3.key")).refused(sync, &["s3.key", "no certificates"]);
+    with(&ctl, "AWS_CA_BUNDLE", &path("s3.key")).refused(sync, &["s3.key", "no PEM certificates"]);
 
     let ctl = with(&with(&ctl, "AWS_ACCESS_KEY_ID", id), "AWS_SECRET_ACCESS_KEY", secret);
     with(&ctl, "AWS_PROFILE", "wrong").ok(sync);

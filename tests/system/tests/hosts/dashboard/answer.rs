@@ -172,7 +172,7 @@ fn health_summary_is_available_without_a_quorum() {
     let address = format!("--address {}", hosts.address(2, "shuckle"));
     let browser = Browser::logged_in(&hosts.ctl().with_secret(hosts.secret()), &address);
     let effect = browser.get(&format!("/actions/effect?action=drain_host&target={}", hosts.name(0))).ok();
-    assert!(text(&effect["warning"]).contains("No other host can take 258 replicas"), "{effect}");
+    assert!(text(&effect["warning"]).contains("No other host can take over 258 replicas"), "{effect}");
     hosts.kill_host(0);
     let down = answer_with(&browser, "a host is down", |answer| problem(answer, "host_down").is_some());
     assert_eq!(problem(&down, "host_down").unwrap()["where"][0]["host"], hosts.name(0));

@@ -257,7 +257,7 @@ fn commands_warm_list_drop_and_prune_the_cache() {
     ctl.ok("ln -s circle /links/circle");
     assert_eq!(json("cache warm /links")["cached_bytes"], SIZES[1]);
     let said = run("cache warm /links").code(0).stderr;
-    assert!(said.contains("/links/directory: it is left out") && said.contains("/links/circle"), "{said}");
+    assert!(said.contains("/links/directory: skipped") && said.contains("/links/circle"), "{said}");
     assert_eq!(json("cache warm /d")["cached_bytes"], SIZES.iter().sum::<usize>());
     assert_eq!(json("cache ls")["used_bytes"], cached_bytes(&directory));
     assert_eq!(json("why /d/1")["read"]["cached_bytes"], SIZES[1]);

@@ -8,7 +8,7 @@ use super::{ModelCluster, ModelRound};
 const CASES: [(&str, &str); 18] = [
     ("expire does not go where files are kept longer",
      "E mkdir -p /tmp /archive; E policy set /tmp expire=1d; E policy set /archive expire=never
-      says 'policy expire' E mv /tmp /archive/run; fails mv $M/tmp $M/archive/run; says 'policy expire deletes' E mv /tmp /tmp2"),
+      says '`expire` policy' E mv /tmp /archive/run; fails mv $M/tmp $M/archive/run; says '` policy deletes' E mv /tmp /tmp2"),
     ("a lifecycle rule stays with its prefix",
      "stage next; E publish /next /$SITE
       fails mv $M/$SITE/b/c $M/$SITE/b/final; fails E mv --exchange /$SITE/b/c /$PLAIN; says 'lifecycle rule' E mv /$SITE/b /$SITE/final"),
