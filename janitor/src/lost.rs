@@ -121,7 +121,9 @@ mod tests {
         assert_eq!(unasked, "2 disks or, while most disks are up, 1 whole host");
         let text = too_many(3, 0, &unasked);
         assert!(
-            text.starts_with("3 disks are down and may be lost, more than the janitor removes automatically (2"),
+            text.starts_with(
+                "3 disks are down and may be lost, more than the janitor removes automatically (2"
+            ),
             "{text}"
         );
         let text = too_many(2, 4, &unasked);

@@ -470,7 +470,10 @@ async fn a_slow_leader_is_waited_for() {
     assert_eq!(leader, 1, "its request goes on: {asked:?}");
     assert!(asked.len() <= 12, "the others are asked now and then: {asked:?}");
     let words = error.to_string();
-    assert!(words.contains("shard 1") && words.contains("host-0") && words.contains("no response"), "{words}");
+    assert!(
+        words.contains("shard 1") && words.contains("host-0") && words.contains("no response"),
+        "{words}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

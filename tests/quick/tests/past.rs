@@ -180,10 +180,12 @@ fn undelete_reports_directories_with_purged_entries() {
     ctl.ok("purge /d/below/purged --yes");
 
     let words = format!("undelete -r --at {then} /d");
-    let dry = ctl.refused(&format!("{words} --dry-run"), &["/d/below: ", "not kept", "Z", "the remaining entries"]);
+    let dry =
+        ctl.refused(&format!("{words} --dry-run"), &["/d/below: ", "not kept", "Z", "the remaining entries"]);
     assert!(dry.text().contains(" 3 files, "), "{}", dry.text());
     assert_eq!(ctl.names("/d"), ["below", "whole"]);
-    let done = ctl.refused(&format!("{words} --json"), &["/d/below: ", "not kept", "Z", "the remaining entries"]);
+    let done =
+        ctl.refused(&format!("{words} --json"), &["/d/below: ", "not kept", "Z", "the remaining entries"]);
     let report = done.json();
     assert_eq!((&report["files"], &report["refused"]), (&3.into(), &1.into()), "{report}");
     assert_eq!(ctl.names("/d"), ["below", "f", "whole"]);

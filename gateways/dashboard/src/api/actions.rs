@@ -336,7 +336,10 @@ mod tests {
         assert!(of(&map, Verb::ForgetDisk, &id).refusal.unwrap().contains("not empty"));
         assert_eq!(of(&map, Verb::UndrainDisk, &id).warning, None);
         assert!(
-            of(&map, Verb::DrainHost, "b").warning.unwrap().contains("No other host can take over 258 replicas")
+            of(&map, Verb::DrainHost, "b")
+                .warning
+                .unwrap()
+                .contains("No other host can take over 258 replicas")
         );
         for action in [Verb::DrainHost, Verb::DrainDisk] {
             let refused = effect(&map, &defaults(), &ClusterAction { action, target: "nowhere".to_owned() });

@@ -132,9 +132,10 @@ fn replica_groups_waiting_for_hosts_report_how_many_they_need() {
     registry.ok(&Beat::new(11, StoreShard, "a").op());
     registry.ok(&Beat::new(21, StoreCrossdir, "a").op());
     let texts = registry.texts();
-    for begin in
-        ["shards are waiting for 3 hosts, 1 registered (a)", "the coordinator is waiting for 3 hosts, 1 registered (a)"]
-    {
+    for begin in [
+        "shards are waiting for 3 hosts, 1 registered (a)",
+        "the coordinator is waiting for 3 hosts, 1 registered (a)",
+    ] {
         assert!(texts.iter().any(|text| text.starts_with(begin)), "{begin}: {texts:?}");
     }
 }

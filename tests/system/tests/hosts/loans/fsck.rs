@@ -28,7 +28,10 @@ fn fsck_restores_missing_shared_data_references_and_releases_stale_ones() {
 
     cluster.runtime.block_on(lose_loan(&cluster.client, lender, borrower));
     let said = ctl.run(["fsck"]).code(1).text();
-    assert!(said.contains(&format!("file {borrower} shares data from {lender}, which no longer exists")), "{said}");
+    assert!(
+        said.contains(&format!("file {borrower} shares data from {lender}, which no longer exists")),
+        "{said}"
+    );
     cluster.leaves_nothing();
 }
 
