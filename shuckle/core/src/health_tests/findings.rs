@@ -149,7 +149,7 @@ const FAULTS: &[Fault] = &[
     }),
     (Kind::ClockOff, Healthy, "+200 ms", |map| map.stores[0].clock_offset = 200_000_000),
     (Kind::ClockOff, Degraded, "+700 ms: the host cannot be a leader", |map| {
-        map.stores[0].clock_offset = 700_000_000
+        map.stores[0].clock_offset = 700_000_000;
     }),
     (Kind::ClockAhead, Healthy, "0.2 s ahead", |map| map.stores[0].clock_lead = SECOND / 5),
     (Kind::ClockAhead, Degraded, "60.0 s ahead", |map| map.stores[0].clock_lead = 60 * SECOND),
@@ -263,7 +263,7 @@ const FAULTS: &[Fault] = &[
     (Kind::BackupIncomplete, Healthy, "has not finished", |map| backup_bucket(map, 1, None, "")),
     (Kind::BackupIncomplete, Degraded, "all files yet: denied", |map| backup_bucket(map, 1, None, "denied")),
     (Kind::BackupIncomplete, Degraded, "is missing file contents", |map| {
-        backup_bucket(map, 1, Some(60), "denied")
+        backup_bucket(map, 1, Some(60), "denied");
     }),
     (Kind::DrillFailed, Degraded, "from b:/disks/01, has failed: damaged", |map| {
         let drill = pb::BackupDrill { block_service: 1, problem: "damaged".into(), ..Default::default() };
