@@ -65,7 +65,7 @@ mod tests {
         assert_eq!(said(&["a:1", "b:1"], &["a:3", "c:3"]), None);
         let text = said(&["a:1", "b:1"], &["127.0.0.1:3", "127.0.0.1:3", "c:3"]).unwrap();
         assert!(text.contains("the daemons at 127.0.0.1:3 are reachable only"), "{text}");
-        assert!(said(&["10.0.0.1:1", "[::1]:2"], &["10.0.0.2:3"]).unwrap().contains("at [::1]:2:"));
+        assert!(said(&["10.0.0.1:1", "[::1]:2"], &["10.0.0.2:3"]).unwrap().contains("at [::1]:2 are"));
         let away = pb::StoreInfo { alive: false, ..store("127.0.0.1:1") };
         let map =
             pb::ClusterMapReply { stores: vec![away, store("a:1"), store("b:1")], ..Default::default() };

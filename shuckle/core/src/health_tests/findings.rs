@@ -246,8 +246,8 @@ const FAULTS: &[Fault] = &[
         });
         limits(map).without_parity = pb::CountedPaths::of(["/p"]);
     }),
-    (Kind::BackupLate, Healthy, "the backup on b:/disks/01 is late", |map| late_disk(map, "")),
-    (Kind::BackupLate, Degraded, "is late: full", |map| late_disk(map, "full")),
+    (Kind::BackupLate, Healthy, "the backup on b:/disks/01 is overdue", |map| late_disk(map, "")),
+    (Kind::BackupLate, Degraded, "is overdue: full", |map| late_disk(map, "full")),
     (Kind::BackupLate, Degraded, "no disk has received a backup", |map| backups(map).stalled_ns = 5 * MINUTE),
     (Kind::BackupOverdue, Degraded, "no disk has received a backup", |map| {
         backups(map).stalled_ns = 60 * MINUTE;
@@ -276,7 +276,7 @@ const FAULTS: &[Fault] = &[
     (Kind::ClockAhead, Degraded, "--trust-clock", |map| {
         map.doubts.get_or_insert_default().lead_seconds = 7200;
     }),
-    (Kind::ClockSettling, Healthy, "off for 2 hours", |map| {
+    (Kind::ClockSettling, Healthy, "down for 2 hours", |map| {
         map.doubts.get_or_insert_default().gap_seconds = 7200;
     }),
     (Kind::Copy, Healthy, "`eggsctl gc run`", |map| map.doubts.get_or_insert_default().is_copy = true),
@@ -288,10 +288,10 @@ const FAULTS: &[Fault] = &[
         janitor.lost_directories.get_or_insert_default().of_followers =
             pb::CountedPaths::of([b"/copy".to_vec()]);
     }),
-    (Kind::Restored, Healthy, "until `eggsctl gc run`", |map| {
+    (Kind::Restored, Healthy, "until you run `eggsctl gc run`", |map| {
         map.backup_settings.get_or_insert_default().unreviewed = Some(Default::default());
     }),
-    (Kind::CheckingShards, Degraded, "host a is checking its shards after a start: 9 of 256 left", |map| {
+    (Kind::CheckingShards, Degraded, "host a is checking its shards after startup: 9 of 256 left", |map| {
         map.stores[0].unchecked = 9;
     }),
     (Kind::HotShard, Healthy, "shard 7 is hot: it gets 100 %", |map| {
@@ -303,7 +303,7 @@ const FAULTS: &[Fault] = &[
     }),
     (Kind::Full, Degraded, "the cluster is full", |map| leave_room_on_two(map, 0)),
     (Kind::NearlyFull, Degraded, " GiB more can be stored", |map| leave_room_on_two(map, 1 << 30)),
-    (Kind::Full, Degraded, "need 14 disks", |map| {
+    (Kind::Full, Degraded, "require 14 disks", |map| {
         let span =
             Some(pb::SpanPolicy { rules: vec![pb::SpanRule { max_size: 1 << 20, data: 10, parity: 4 }] });
         fitted(map).root_policies = Some(Box::new(pb::Policies { span, ..Default::default() }));

@@ -47,7 +47,7 @@ fn new_files_get_the_right_date_once_the_clock_is_synchronized() {
     let up = start(folder.path(), 0);
     let ctl = up.ctl();
     let status = || ctl.run(["status"]).text();
-    let advice = ["or the cluster was down for that long", "run `eggsctl gc run --trust-clock` now"];
+    let advice = ["or the cluster was off for that long", "run `eggsctl gc run --trust-clock` now"];
     until("status names the next step", TOO_LONG, || {
         let status = status();
         advice.iter().all(|words| status.contains(words)).then_some(())

@@ -225,7 +225,7 @@ mod tests {
             "/var/lib/eggsfs/secret contains the secret of cluster 07\n\
              next, on this host:\n  \
                chown eggsfs: /var/lib/eggsfs/secret\n  \
-               in /etc/eggsfs, set `peers` (shuckle.toml) and `shuckle` (the other files) to the addresses of all hosts, this one's too; the others: [\"eggs1:5000\", \"eggs2:5000\"]\n  \
+               in /etc/eggsfs, set `peers` (shuckle.toml) and `shuckle` (the other files) to the addresses of all hosts, including this one; the other hosts: [\"eggs1:5000\", \"eggs2:5000\"]\n  \
                in each file there, set `listen` and `advertise` to this host's own address\n  \
                start the services"
         );

@@ -30,7 +30,7 @@ const CASES: [(&str, &str); 18] = [
       fails E stat /full/c; E mv /full/b /full/sub/"),
     ("a move pushes nothing out of a limited history",
      "E mkdir -p /limited/sub; E grant member /limited/sub reader; E policy set /limited keep=1d; E quota set /limited --history 100K
-      put /limited/gone; E rm /limited/gone; put /limited/f 200K; says 'would become history' E mv /limited/f /limited/sub/"),
+      put /limited/gone; E rm /limited/gone; put /limited/f 200K; says 'would move into history' E mv /limited/f /limited/sub/"),
     ("a limit takes the old contents of hard links",
      "E mkdir /linked; E policy set /linked keep=1d; E quota set /linked --history 100K; put /linked/f; E ln /linked/f /linked/g
       for n in 1 2 3 4 5; do head -c 80K /dev/urandom >$M/linked/f; done; soon says '\"used_history_bytes\": 81920' E quota get --json /linked"),
