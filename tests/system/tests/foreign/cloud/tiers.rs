@@ -22,7 +22,7 @@ fn places(ctl: &Ctl, path: &str) -> Vec<&'static str> {
 }
 
 pub(super) fn until_all_in(place: &str, ctl: &Ctl, path: &str) {
-    // After idle rounds, the janitor pauses ten times as long as they took (`tiers::Pace`). On a busy
+    // After idle rounds, the janitor pauses ten times as long as they took (`tiers::RoundPacer`). On a busy
     // machine, that is minutes.
     until(&format!("{path} is in {place}"), 5 * TOO_LONG, || {
         places(ctl, path).iter().all(|found| *found == place).then_some(())
