@@ -1,6 +1,6 @@
 //! The meaning of the messages that describe layouts and drives. `eggs_rules::hardware` chooses the layouts.
 
-use crate::limits::DATA_BLOCKS_MAX;
+use crate::limits::{CLASS_FLASH, CLASS_HDD, DATA_BLOCKS_MAX};
 use crate::pb;
 use crate::policy::mirror_bytes_max;
 
@@ -33,7 +33,35 @@ pub fn data_max(parity: u32) -> u32 {
     if parity == 0 { 1 } else { parity.saturating_mul(2).clamp(DATA_BLOCKS, DATA_BLOCKS_MAX) }
 }
 
+/// The disks among which a span is placed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum DiskPool {
+    Class(u32),
+    /// Flash and hard disks together.
+    Mixed,
+}
+
+impl DiskPool {
+    /// Returns the pool of all disks that a span may use.
+    pub fn of(fit: pb::Fit, storage_class: u32) -> DiskPool {
+        let may_mix = fit == pb::Fit::AnyClass && DiskPool::Mixed.has(storage_class);
+        if may_mix { DiskPool::Mixed } else { DiskPool::Class(storage_class) }
+    }
+
+    pub fn has(self, storage_class: u32) -> bool {
+        match self {
+            DiskPool::Class(class) => class == storage_class,
+            DiskPool::Mixed => [CLASS_FLASH, CLASS_HDD].map(u32::from).contains(&storage_class),
+        }
+    }
+}
+
 impl pb::Shape {
+    /// Returns the pool of disks that may hold the blocks of spans with this shape.
+    pub fn pool(&self) -> DiskPool {
+        DiskPool::of(self.fit(), self.storage_class)
+    }
+
     pub fn is_fitted(&self) -> bool {
         self.fit() != pb::Fit::Exact
     }

@@ -14,6 +14,7 @@ mod target;
 use std::collections::BTreeMap;
 
 use eggs_proto::limits::{CLASS_CLOUD, CLASS_FLASH, CLASS_HDD, DISK_RESERVE_SHARE};
+pub use eggs_proto::shapes::DiskPool;
 use eggs_proto::{flags, pb};
 
 pub use self::capacity::{RequiredPlacements, Storable};
@@ -37,29 +38,6 @@ pub fn default_losses(drives: u32) -> u32 {
         0 | 1 => 0,
         2 | 3 => 1,
         _ => 2,
-    }
-}
-
-/// The disks among which a span is placed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum DiskPool {
-    Class(u32),
-    /// Flash and hard disks together.
-    Mixed,
-}
-
-impl DiskPool {
-    /// Returns the pool of all disks that a span may use.
-    pub fn of(fit: pb::Fit, storage_class: u32) -> DiskPool {
-        let may_mix = fit == pb::Fit::AnyClass && DiskPool::Mixed.has(storage_class);
-        if may_mix { DiskPool::Mixed } else { DiskPool::Class(storage_class) }
-    }
-
-    pub fn has(self, storage_class: u32) -> bool {
-        match self {
-            DiskPool::Class(class) => class == storage_class,
-            DiskPool::Mixed => [FLASH, HDD].contains(&storage_class),
-        }
     }
 }
 

@@ -58,14 +58,13 @@ fn can_rebuild_from(
     let Some(spans) = &map.spans else { return true };
     let counts = spans.counts.iter().flat_map(|counts| &counts.shapes);
     let mut shapes = counts.filter_map(|count| count.shape.as_ref());
-    shapes.any(|shape| DiskPool::of_shape(shape).has(class) && can_rebuild(shape, disks, given_up))
+    shapes.any(|shape| shape.pool().has(class) && can_rebuild(shape, disks, given_up))
 }
 
 /// Whether a span of this shape with blocks on the missing disks can be rebuilt. `given_up` contains the
 /// written-off disks that still have blocks. No span uses the other written-off disks any more.
 fn can_rebuild(shape: &pb::Shape, disks: &Disks, given_up: &BTreeSet<BlockServiceId>) -> bool {
-    let pool =
-        if shape.is_fitted() { DiskPool::of_shape(shape) } else { DiskPool::Class(shape.storage_class) };
+    let pool = if shape.is_fitted() { shape.pool() } else { DiskPool::Class(shape.storage_class) };
     // A span with an automatically chosen layout needs a separate drive for each block. Any other span only
     // needs a separate disk.
     let places = |counts: &dyn Fn(BlockServiceId, &Disk) -> bool| {
@@ -88,7 +87,7 @@ fn can_rebuild(shape: &pb::Shape, disks: &Disks, given_up: &BTreeSet<BlockServic
 /// does if that is fewer.
 pub fn allows_layout(span: &pb::Span, layout: pb::SpanLayout, disks: &Disks) -> bool {
     disks.shape(span).is_some_and(|shape| {
-        let target = disks.hardware().goal(DiskPool::of_shape(&shape)).parity;
+        let target = disks.hardware().goal(shape.pool()).parity;
         shape.is_fitted() && layout.parity >= shape.spare_drives().min(target)
     })
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use eggs_client_core::needs::redundancy::RedundancyClaim;
 use eggs_proto::{BlockId, BlockServiceId, credit, pb, policy, totals};
-use eggs_rules::hardware::{DiskPool, Fitted, Hardware};
+use eggs_rules::hardware::{Fitted, Hardware};
 
 use crate::disks::Disks;
 use crate::gate;
@@ -57,7 +57,7 @@ pub fn parity_min(span: &pb::Span, claims: &[RedundancyClaim], disks: &Disks) ->
     let Some(shape) = disks.shape(span) else { return 0 };
     let asked = |claim: &RedundancyClaim| match &claim.policies {
         Some(policies) => credit::parity_min(totals::quotas(policies)),
-        None => disks.hardware().drives(DiskPool::of_shape(&shape)).saturating_sub(1),
+        None => disks.hardware().drives(shape.pool()).saturating_sub(1),
     };
     claims.iter().map(asked).max().unwrap_or(0).min(shape.parity)
 }

@@ -12,7 +12,7 @@ use std::fmt;
 
 use eggs_proto::spread::{domain_id, has_room};
 use eggs_proto::{Time, flags, pb, policy};
-use eggs_rules::hardware::{DiskPool, Hardware};
+use eggs_rules::hardware::Hardware;
 
 pub use self::devices::{Devices, RecoveryBackup};
 use crate::repairs::{Emptying, count, emptying};
@@ -263,10 +263,8 @@ fn spare(map: &pb::ClusterMapReply) -> (Spare, Devices) {
 fn parity_of_new_spans(map: &pb::ClusterMapReply) -> u32 {
     let hardware = Hardware::of(map);
     let parity_min = policy::fitting(&policy::of_root(map)).map_or(0, |fitting| fitting.parity_min);
-    let pools: BTreeSet<_> = shapes(map)
-        .filter(|(shape, _)| shape.is_fitted())
-        .map(|(shape, _)| DiskPool::of_shape(shape))
-        .collect();
+    let pools: BTreeSet<_> =
+        shapes(map).filter(|(shape, _)| shape.is_fitted()).map(|(shape, _)| shape.pool()).collect();
     let writable = pools.into_iter().filter(|&pool| hardware.drives_alive(pool) > 0);
     writable.map(|pool| hardware.protection(pool, parity_min).parity).min().unwrap_or(u32::MAX)
 }
@@ -280,7 +278,7 @@ fn spare_servers(bucket: &pb::BlockServiceInfo) -> u32 {
 /// Returns `shape` with the parity that remains if the `missing` disks hold as many of its blocks as
 /// possible.
 fn without(shape: &pb::Shape, missing: &[&pb::BlockServiceInfo]) -> pb::Shape {
-    let missing = || missing.iter().filter(|disk| DiskPool::of_shape(shape).has(disk.storage_class));
+    let missing = || missing.iter().filter(|disk| shape.pool().has(disk.storage_class));
     let domains: BTreeSet<&str> = missing().map(|disk| &disk.failure_domain[..]).collect();
     let drives = missing().map(|disk| disk.drive()).collect::<BTreeSet<_>>();
     let lost = blocks_on(shape, [domains.len(), drives.len(), missing().count()]);

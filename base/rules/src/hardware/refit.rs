@@ -3,20 +3,13 @@
 
 use eggs_proto::pb;
 
-use super::{DiskPool, FaultTolerance, FitRequest, Fitted, Hardware, default_losses};
-
-impl DiskPool {
-    /// Returns the pool of disks that may hold the blocks of spans with this shape.
-    pub fn of_shape(shape: &pb::Shape) -> DiskPool {
-        DiskPool::of(shape.fit(), shape.storage_class)
-    }
-}
+use super::{FaultTolerance, FitRequest, Fitted, Hardware, default_losses};
 
 impl Hardware {
     /// Returns whether spans of this shape have an automatically chosen (fitted) layout and survive fewer
     /// failures than they should.
     pub fn is_weak(&self, shape: &pb::Shape) -> bool {
-        shape.is_fitted() && !self.goal(DiskPool::of_shape(shape)).is_met_by(shape)
+        shape.is_fitted() && !self.goal(shape.pool()).is_met_by(shape)
     }
 
     /// Returns a layout that survives more failures than `shape`, for a span of `size` bytes whose layout is
@@ -26,9 +19,9 @@ impl Hardware {
         // If no redundancy target is stored, count only the live drives. An offline drive may have been
         // replaced, so its presence does not justify re-encoding every span.
         let wanted = if self.targets.is_empty() {
-            self.losses.unwrap_or(default_losses(self.drives_alive(DiskPool::of_shape(shape))))
+            self.losses.unwrap_or(default_losses(self.drives_alive(shape.pool())))
         } else {
-            self.wanted_losses(DiskPool::of_shape(shape))
+            self.wanted_losses(shape.pool())
         };
         let parity = wanted.min(fitted.protection.parity);
         let worthwhile = FaultTolerance { parity, ..fitted.protection };
@@ -47,9 +40,9 @@ impl Hardware {
     /// drive to rebuild a block on. The parity is lowered only if an admin has left too few drives for the
     /// current parity. Drives that are offline, written off or full do not lower the parity.
     pub fn narrower(&self, shape: &pb::Shape, size: u32, parity_min: u32) -> Option<Fitted> {
-        let drives = self.drives(DiskPool::of_shape(shape));
+        let drives = self.drives(shape.pool());
         let in_stripe = drives.saturating_sub(2).max(default_losses(drives));
-        let kept = in_stripe.max(self.goal(DiskPool::of_shape(shape)).parity).min(shape.parity);
+        let kept = in_stripe.max(self.goal(shape.pool()).parity).min(shape.parity);
         let fitting = shape.is_fitted().then(|| pb::Fitting::new(shape.fit(), kept.max(parity_min)))?;
         // A narrower stripe uses more space, so do not let it use the disks' reserved space, which is left
         // for writers.
@@ -64,9 +57,9 @@ impl Hardware {
             return false;
         }
         let blocks = shape.data as usize + shape.parity as usize;
-        let domains = self.places(DiskPool::of_shape(shape), 1, &|disk| disk.is_alive).max(1);
-        let per_domain = self.protection(DiskPool::of_shape(shape), shape.parity).per_domain();
-        let dues = self.required_placements(DiskPool::of_shape(shape), blocks, per_domain).domains;
+        let domains = self.places(shape.pool(), 1, &|disk| disk.is_alive).max(1);
+        let per_domain = self.protection(shape.pool(), shape.parity).per_domain();
+        let dues = self.required_placements(shape.pool(), blocks, per_domain).domains;
         // Even in an evenly spread span, some domains have one block more than the rest.
         let even = blocks / domains;
         let with_more = blocks % domains;

@@ -19,13 +19,11 @@ const EQUAL_PARTS: u64 = 100;
 /// Measures the free space that a disk would have without its blocks.
 const WITHOUT_BLOCKS: Measure = |disk| disk.available_bytes.saturating_add(disk.used_bytes);
 
-impl DiskPool {
-    /// Returns the number that identifies this pool in a [`pb::PoolTarget`].
-    fn number(self) -> u32 {
-        match self {
-            DiskPool::Class(class) => class,
-            DiskPool::Mixed => 0,
-        }
+/// Returns the number that identifies a pool in a [`pb::PoolTarget`].
+fn pool_number(pool: DiskPool) -> u32 {
+    match pool {
+        DiskPool::Class(class) => class,
+        DiskPool::Mixed => 0,
     }
 }
 
@@ -37,13 +35,18 @@ impl Hardware {
     }
 
     pub(super) fn target(&self, pool: DiskPool) -> pb::PoolTarget {
-        let stored = self.targets.iter().find(|target| target.storage_class == pool.number());
+        let stored = self.targets.iter().find(|target| target.storage_class == pool_number(pool));
         stored.copied().unwrap_or_else(|| self.default_target(pool))
     }
 
     fn default_target(&self, pool: DiskPool) -> pb::PoolTarget {
         let losses = default_losses(self.drives(pool));
-        pb::PoolTarget { storage_class: pool.number(), losses, former_losses: losses, ignores_domains: false }
+        pb::PoolTarget {
+            storage_class: pool_number(pool),
+            losses,
+            former_losses: losses,
+            ignores_domains: false,
+        }
     }
 
     /// Returns the disk pools that have a disk or a stored redundancy target.

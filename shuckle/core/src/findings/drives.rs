@@ -3,7 +3,7 @@
 use eggs_proto::policy::layout_name;
 use eggs_proto::text::count;
 use eggs_proto::{flags, pb};
-use eggs_rules::hardware::{DiskPool, FaultTolerance, Hardware};
+use eggs_rules::hardware::{FaultTolerance, Hardware};
 
 use super::janitor::WATCH;
 use super::{Finding, Severity, disks};
@@ -34,8 +34,8 @@ fn low_parity(map: &pb::ClusterMapReply, hardware: &Hardware) -> Option<Finding>
     // reported elsewhere: as `Exposed` if they can be spread, or by the host's finding while a host is
     // offline.
     let is_reported_elsewhere = |shape: &pb::Shape| {
-        let is_away = !hardware.protection(DiskPool::of_shape(shape), 0).survives_domain && lacks_disks;
-        shape.spare_drives() >= hardware.goal(DiskPool::of_shape(shape)).parity
+        let is_away = !hardware.protection(shape.pool(), 0).survives_domain && lacks_disks;
+        shape.spare_drives() >= hardware.goal(shape.pool()).parity
             && (is_away || can_improve(shape, hardware))
     };
     let weak = shapes(map)
@@ -44,7 +44,7 @@ fn low_parity(map: &pb::ClusterMapReply, hardware: &Hardware) -> Option<Finding>
     let (weakest, _) = weak.iter().min_by_key(|(shape, _)| shape.spare_drives())?;
     let spans = weak.iter().map(|(_, spans)| *spans).fold(0, u64::saturating_add);
     let title = format!("{} too little redundancy", count(spans, "span has", "spans have"));
-    let text = match (weakest.spare_drives(), hardware.goal(DiskPool::of_shape(weakest)).parity) {
+    let text = match (weakest.spare_drives(), hardware.goal(weakest.pool()).parity) {
         (spare, goal) if spare >= goal => format!("{title} to survive the loss of a host"),
         (_, goal) => format!("{title} to survive the loss of {}", count(goal.into(), "drive", "drives")),
     };
@@ -66,7 +66,7 @@ fn can_improve(shape: &pb::Shape, hardware: &Hardware) -> bool {
 /// automatically chosen layout would.
 fn too_wide(map: &pb::ClusterMapReply, hardware: &Hardware) -> Option<Finding> {
     let is_fragile = |shape: &pb::Shape| {
-        let now = hardware.protection(DiskPool::of_shape(shape), 0);
+        let now = hardware.protection(shape.pool(), 0);
         shape.is_exposed() && (now.survives_domain || now.parity > 0 && shape.spare_drives() == 0)
     };
     let (shape, _) = shapes(map).find(|(shape, _)| !shape.is_fitted() && is_fragile(shape))?;

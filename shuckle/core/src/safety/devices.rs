@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use eggs_proto::text::duration;
 use eggs_proto::{flags, pb};
-use eggs_rules::hardware::DiskPool;
 
 use super::blocks_on;
 use crate::backups::{BackupLocationStatus, BackupSummary};
@@ -131,7 +130,7 @@ impl Devices {
 fn spare<'a>(shape: &pb::Shape, devices: impl IntoIterator<Item = &'a Device<'a>>) -> Option<u32> {
     let [mut domains, mut drives, mut disks] = [const { Vec::new() }; 3];
     for device in devices {
-        let of_pool = || device.iter().filter(|disk| DiskPool::of_shape(shape).has(disk.storage_class));
+        let of_pool = || device.iter().filter(|disk| shape.pool().has(disk.storage_class));
         domains.push(of_pool().map(|disk| &disk.failure_domain).collect::<BTreeSet<_>>().len());
         drives.push(of_pool().map(|disk| disk.drive()).collect::<BTreeSet<_>>().len());
         disks.push(of_pool().count());

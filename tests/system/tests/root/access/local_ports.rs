@@ -141,7 +141,9 @@ fn secret_is_not_sent_to_a_port_of_another_user_with_0_1_0() {
             let words = "gc pause --timeout 1s --secret-file";
             let secret = data.join("secret");
             std::fs::copy(&secret, &copy).unwrap();
-            up.ctl().with(words, &[copy.as_os_str()]).says(&["does not use encryption", "user 333 runs it"]);
+            up.ctl()
+                .with(words, &[copy.as_os_str()])
+                .says(&["does not use encryption", "is run by user 333"]);
             // The file's owner already has the secret, just as the `eggsfs` user does when root runs a
             // command.
             let said = up.ctl().with(words, &[secret.as_os_str()]).stderr;
