@@ -135,13 +135,17 @@ pub struct Report {
     /// Whether the disk is present but still being opened. It is served once its contents are known.
     pub opening: bool,
     pub io_errors: u64,
-    /// `io_errors_overcome`, `write_error` and `counter` have the same meaning as in
-    /// [`pb::BlockServiceReport`].
+    /// The reason why the disk is unusable. Empty if the disk works.
+    pub problem: String,
+}
+
+/// Evidence of whether a disk stores what is written to it. The fields have the same meaning as in
+/// [`pb::BlockServiceReport`]. They are not in [`Report`], because that released struct must not grow.
+#[derive(Debug)]
+pub(crate) struct WriteEvidence {
     pub io_errors_overcome: u64,
     pub write_error: String,
     pub counter: Option<pb::DiskCounter>,
-    /// The reason why the disk is unusable. Empty if the disk works.
-    pub problem: String,
 }
 
 impl Disk {
@@ -528,6 +532,11 @@ impl Disk {
 
     /// Returns the current status of the disk. The values come from memory, so this never waits for the disk.
     pub fn report(&self) -> Report {
+        self.report_with_evidence().0
+    }
+
+    /// Returns the disk's status and its write evidence, both from the same moment.
+    pub(crate) fn report_with_evidence(&self) -> (Report, WriteEvidence) {
         let store = self.state.lock().store.clone();
         // The store's totals are more recent than the totals from the last check.
         let fresh = store.map(|store| store.totals());
@@ -539,7 +548,12 @@ impl Disk {
             Ok(store) if let Some(why) = self.hangs(&state, store) => why.to_owned(),
             Ok(_) => String::new(),
         };
-        Report {
+        let evidence = WriteEvidence {
+            io_errors_overcome: state.writes.overcome(),
+            write_error: state.writes.error().unwrap_or_default().to_owned(),
+            counter: state.store.as_ref().ok().and_then(|store| store.counter()),
+        };
+        let report = Report {
             known: state.known.or(opening),
             device: state.store.as_ref().ok().map(|store| store.device()),
             physical_device: state.storage.device(),
@@ -547,13 +561,11 @@ impl Disk {
             totals: state.store.as_ref().map_or(state.totals, |_| fresh.unwrap_or(state.totals)),
             backup_bytes: state.store.as_ref().map_or(0, |store| store.backup_bytes()),
             read_only: state.read_only || opening.is_some() || state.writes.error().is_some(),
-            io_errors_overcome: state.writes.overcome(),
-            write_error: state.writes.error().unwrap_or_default().to_owned(),
-            counter: state.store.as_ref().ok().and_then(|store| store.counter()),
             opening: opening.is_some(),
             io_errors: self.io_errors.load(Ordering::Relaxed),
             problem,
-        }
+        };
+        (report, evidence)
     }
 
     /// Returns whether the disk is present but not open yet.

@@ -178,12 +178,12 @@ impl Service {
     /// Returns the reports for all disks with known ids. Disks that share the same underlying storage each
     /// report an equal part of its space, so that the cluster's total is correct.
     pub(crate) fn reports(&self) -> Vec<pb::BlockServiceReport> {
-        let reports: Vec<_> = self.disks().iter().map(|disk| (disk, disk.report())).collect();
+        let reports: Vec<_> = self.disks().iter().map(|disk| (disk, disk.report_with_evidence())).collect();
         let tenants = reports
             .iter()
-            .map(|(disk, report)| Tenant { storage: disk.storage(), is_open: report.device.is_some() });
+            .map(|(disk, (report, _))| Tenant { storage: disk.storage(), is_open: report.device.is_some() });
         let shares = shares(&tenants.collect::<Vec<_>>());
-        let reported = reports.into_iter().zip(shares).filter_map(|((disk, report), share)| {
+        let reported = reports.into_iter().zip(shares).filter_map(|((disk, (report, evidence)), share)| {
             let (id, key) = report.known?;
             let blocks_max = disk.config().options.block_limit() as u64;
             let available_bytes = share.free_bytes(report.space.available_bytes());
@@ -198,9 +198,9 @@ impl Service {
                 used_bytes: report.totals.used_bytes + report.backup_bytes,
                 blocks: report.totals.blocks,
                 io_errors: report.io_errors,
-                io_errors_overcome: report.io_errors_overcome,
-                write_error: report.write_error,
-                counter: report.counter,
+                io_errors_overcome: evidence.io_errors_overcome,
+                write_error: evidence.write_error,
+                counter: evidence.counter,
                 space_pool: if report.device.is_some() { share.pool } else { 0 },
                 problem: shortened(report.problem),
                 read_only: report.read_only,
