@@ -302,7 +302,7 @@ fn pending_maintenance_is_reported_until_done() {
     assert_eq!(
         registry.repairs(),
         [
-            "2 snapshots required by policies were not created: there are too many. `eggsctl snapshot ls` lists the snapshots"
+            "2 snapshots required by policies were not created: there are too many. `eggsctl snapshot ls` lists them"
         ]
     );
 }
