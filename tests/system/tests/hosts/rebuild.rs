@@ -11,6 +11,11 @@ use rand::{Rng as _, RngCore as _};
 
 const PARTS: [&str; 3] = ["shuckle", "shard", "crossdir"];
 
+/// These tests compare the state hashes before and after a restart, so the janitor must not write in between.
+/// By default it erases an abandoned file's blocks after 30 s, and records its first scrub after 60 s.
+const NO_PERIODIC_WORK: &[&str] =
+    &["--garbage-interval=1h", "--collect-interval=1h", "--tier-interval=1h", "--scrub-period=0s"];
+
 #[derive(Debug, Clone, Copy)]
 enum Damage {
     Deleted,
@@ -121,7 +126,7 @@ fn rebuilt(kill: bool, rounds: &[(Damage, &[&str])]) {
     seed();
     let folder = scratch();
     let data = folder.path().join("data");
-    let mut up = Up::start(&data);
+    let mut up = Up::start_with(&data, NO_PERIODIC_WORK);
     let cluster = up.ctl().ok("status --json").json()["cluster_id"].clone();
     for (round, (kind, parts)) in (1..).zip(rounds) {
         let what = format!("{kind:?} of {parts:?}, killed: {kill}");
@@ -141,7 +146,7 @@ fn rebuilt(kill: bool, rounds: &[(Damage, &[&str])]) {
         for part in *parts {
             damage(&data.join(part).join("state"), *kind);
         }
-        up = Up::start(&data);
+        up = Up::start_with(&data, NO_PERIODIC_WORK);
         runtime.block_on(async {
             let client = up.client().await;
             let after = everything(&client).await;
@@ -149,7 +154,7 @@ fn rebuilt(kill: bool, rounds: &[(Damage, &[&str])]) {
             for (name, entry) in &before {
                 assert_eq!(after.get(name), Some(entry), "{what}: {name}");
             }
-            assert!(hashes(&client).await == hashes_before, "{what}: the same state to the last bit");
+            assert!(hashes(&client).await == hashes_before, "{what}: the state hashes differ");
         });
         assert_eq!(up.ctl().ok("status --json --check").json()["cluster_id"], cluster);
         up.ctl().assert_clean();
@@ -211,7 +216,7 @@ fn state_is_rebuilt_from_a_snapshot_and_the_later_log() {
     seed();
     let folder = scratch();
     let data = folder.path().join("data");
-    let mut up = Up::start(&data);
+    let mut up = Up::start_with(&data, NO_PERIODIC_WORK);
     let runtime = runtime();
     let snapshots = data.join("shard/snapshots");
     let sealed =
@@ -250,7 +255,7 @@ fn state_is_rebuilt_from_a_snapshot_and_the_later_log() {
             up.kill();
         }
         damage(&data.join("shard/state"), Damage::Deleted);
-        up = Up::start(&data);
+        up = Up::start_with(&data, NO_PERIODIC_WORK);
         runtime.block_on(async {
             let client = up.client().await;
             assert!(everything(&client).await == before);
