@@ -28,8 +28,8 @@ pub enum Ownership {
     Foreign,
 }
 
-/// Returns as many of the data directory fingerprints from [`tiers::birthmarks`] as fit in a bucket's `owner`
-/// object.
+/// Returns the fingerprints of the cluster's data directories, limited to the number that fits in a bucket's
+/// `owner` object.
 pub fn birthmarks(map: &pb::ClusterMapReply) -> BTreeSet<u64> {
     tiers::birthmarks(map).iter().map(|mark| mark.birthmark).take(MARKS_MAX).collect()
 }
