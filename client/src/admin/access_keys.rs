@@ -131,7 +131,7 @@ impl Client {
             self.remove_access_key(&key.id).await?;
             return Err(ClientError::refused(
                 Refusal::Other,
-                "an access key cannot have a umask until all hosts have been upgraded",
+                "an access key cannot have a umask until all hosts are upgraded",
                 user,
             ));
         }

@@ -85,7 +85,7 @@ impl Client {
         let deadline = Deadline::new(UPGRADE_TIMEOUT.min(self.shared.options.timeout));
         while !self.has_leases().await {
             if !deadline.sleep(PAUSE).await {
-                let reason = "locks and keys must wait until all hosts have the new version";
+                let reason = "locks and keys must wait until all hosts are upgraded";
                 return Err(ClientError::refused(Refusal::Other, reason, what));
             }
         }

@@ -505,7 +505,7 @@ impl Client {
         let Directory { inode, text, .. } = self.directory(path).await?;
         if self.cluster_map().await?.level < eggs_proto::limits::LEVEL_TIERS {
             return Err(ClientError::Invalid(
-                "buckets cannot be used until all hosts have been upgraded".to_owned(),
+                "buckets cannot be used until all hosts are upgraded".to_owned(),
             ));
         }
         let op =
@@ -516,7 +516,7 @@ impl Client {
     pub(crate) async fn set_sharing_inode(&self, directory: InodeId, share: Option<bool>) -> Result<()> {
         // Check the feature level first, because a leader running 0.2.0 would only report an invalid request.
         if self.cluster_map().await?.level < eggs_proto::limits::LEVEL_LOANS {
-            let why = "the `share` policy cannot be used until all hosts have been upgraded";
+            let why = "the `share` policy cannot be used until all hosts are upgraded";
             return Err(ClientError::Invalid(why.to_owned()));
         }
         self.change(directory, write_op::Op::SetSharing(pb::SetSharing { directory: directory.0, share }))

@@ -203,7 +203,7 @@ impl Client {
     /// Fails unless all hosts support locked snapshots. Servers running 0.3.0 would ignore a lock.
     async fn check_has_locks(&self) -> Result<()> {
         if self.cluster_map().await?.level < LEVEL_0_4_0 {
-            let why = "locked snapshots cannot be used until all hosts have been upgraded";
+            let why = "locked snapshots cannot be used until all hosts are upgraded";
             return Err(ClientError::Invalid(why.to_owned()));
         }
         Ok(())

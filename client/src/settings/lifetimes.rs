@@ -89,7 +89,7 @@ impl Client {
         let set = op.set.unwrap_or_default();
         retention::validate(&set).map_err(ClientError::Invalid)?;
         if self.cluster_map().await?.level < LEVEL_0_4_0 {
-            let why = "versioning, expiry and object locks cannot be used until all hosts have been upgraded";
+            let why = "versioning, expiry and object locks cannot be used until all hosts are upgraded";
             return Err(ClientError::Invalid(why.to_owned()));
         }
         self.change(directory, Op::SetRetention(op)).await

@@ -39,7 +39,7 @@ const PREFERRED_BUSY: Duration = Duration::from_secs(60);
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1800);
 
 const WITHOUT_JANITOR: &str = "while no janitor is running";
-const UNTIL_UPGRADED: &str = "until all hosts have been upgraded";
+const UNTIL_UPGRADED: &str = "until all hosts are upgraded";
 
 /// The errors that keep their kind when they are passed from the janitor to the user.
 const REFUSALS: [(Refusal, ShardError); 7] = [

@@ -128,8 +128,7 @@ impl Handover {
             let after = SinglePolicy::all_of(&old.policies);
             for (policy, _) in before.into_iter().filter(|policy| !after.contains(policy)) {
                 let reason =
-                    "permission denied: only an admin carries it over, until all hosts have the new version"
-                        .to_owned();
+                    "permission denied: only an admin can move it until all hosts are upgraded".to_owned();
                 self.denied.push(DroppedPolicy { path: [&path[..], &old.path].concat(), policy, reason });
             }
         }

@@ -116,14 +116,13 @@ fn check_level(op: &Intent, level: u32) -> Result<(), pb::Error> {
     match op {
         Intent::Move(op) if op.replaced_directory != 0 && level < LEVEL_PLACEHOLDERS => {
             Err(CrossdirError::UnsupportedVersion
-                .with("replacing a directory must wait until all hosts have the new version"))
+                .with("replacing a directory must wait until all hosts are upgraded"))
         }
         _ if level >= LEVEL_PAST => Ok(()),
-        Intent::Mkdir(pb::Mkdir { more: Some(_), .. }) => Err(CrossdirError::UnsupportedVersion.with(
-            "setting additional attributes on a new directory must wait until all hosts have the new version",
-        )),
+        Intent::Mkdir(pb::Mkdir { more: Some(_), .. }) => Err(CrossdirError::UnsupportedVersion
+            .with("setting additional attributes on a new directory must wait until all hosts are upgraded")),
         Intent::PurgeInode(pb::PurgeInode { removal: Some(_), .. }) => Err(CrossdirError::UnsupportedVersion
-            .with("a purge that spares snapshots must wait until all hosts have the new version")),
+            .with("a purge that spares snapshots must wait until all hosts are upgraded")),
         _ => Ok(()),
     }
 }

@@ -68,7 +68,7 @@ pub(crate) fn list(shard: ShardId, view: &dyn Table, op: &pb::List) -> Result<pb
     op.only.as_ref().map_or(Ok(()), check_names)?;
     // A 0.3.0 host would ignore `newest_first` and list the oldest versions first.
     if op.newest_first && read_meta(view)?.level < LEVEL_0_4_0 {
-        let what = "listing versions must wait until all hosts have the new version";
+        let what = "listing versions must wait until all hosts are upgraded";
         return Err(ShardError::UnsupportedVersion.with(what).into());
     }
     let limit = page_limit(op.limit);

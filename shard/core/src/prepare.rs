@@ -154,7 +154,7 @@ impl Preparation<'_> {
     fn choose(&mut self, mut op: pb::WriteOp) -> Result<pb::ChosenOp, TableError> {
         let mut chosen = pb::ChosenOp::default();
         if let Some(missing) = op.op.as_ref().and_then(|op| level::missing(self.level, op)) {
-            let what = format_args!("{missing} must wait until all hosts have the new version");
+            let what = format_args!("{missing} must wait until all hosts are upgraded");
             chosen.refused = Some(ShardError::UnsupportedVersion.with(what));
             return Ok(chosen);
         }

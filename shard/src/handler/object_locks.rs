@@ -77,7 +77,7 @@ impl ShardHandler {
             return Ok(None);
         }
         let Some(registry) = self.checker()? else {
-            let what = "object locks cannot be used until all hosts have been upgraded";
+            let what = "object locks cannot be used until all hosts are upgraded";
             return Ok(Some(ShardError::UnsupportedVersion.with(what)));
         };
         let directory = InodeId(question.directory);

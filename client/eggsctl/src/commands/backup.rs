@@ -204,8 +204,7 @@ async fn report(context: &CommandContext, client: &Client, json: JsonFlag, words
 }
 
 fn print(context: &CommandContext, map: &pb::ClusterMapReply, json: JsonFlag) -> Outcome {
-    let not_yet =
-        || CommandFailure::refused("", "backups are not available until all hosts have been upgraded");
+    let not_yet = || CommandFailure::refused("", "backups are not available until all hosts are upgraded");
     let backups = Backups::of(map).ok_or_else(not_yet)?;
     if json.json { context.out.json(&backups) } else { context.out.line(text(&backups, &TimeZone::system())) }
 }

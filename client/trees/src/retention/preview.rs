@@ -51,10 +51,7 @@ impl Trees {
             let result = async {
                 let directory = self.client.directory(path).await.about(path)?.inode();
                 let Some(retention) = RetentionEvaluator::read(&self.client).await.about(path)? else {
-                    return Err(Error::refused(
-                        path,
-                        "no history is removed until all hosts have been upgraded",
-                    ));
+                    return Err(Error::refused(path, "no history is removed until all hosts are upgraded"));
                 };
                 preview(&run, retention, (directory, path), None, &mut found).await
             };

@@ -13,7 +13,7 @@ const NEW: [&str; 3] = ["lock /site/index -- true", "key put /site/key value", "
 
 pub fn is_refused_before_the_switch(ctl: &Ctl) {
     for command in NEW {
-        ctl.refused(command, &["until all hosts have"]);
+        ctl.refused(command, &["until all hosts are upgraded"]);
     }
 }
 
