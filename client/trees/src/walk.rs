@@ -154,7 +154,8 @@ type Tolerate<'a> = &'a (dyn Fn(Error) -> Result + Sync);
 async fn visit_all(roots: Vec<Box<dyn DirectoryVisit>>, in_order: bool, tolerate: Tolerate<'_>) -> Result {
     let mut ready: Vec<WalkJob> = WalkJob::stacked(roots, None).collect();
     // The directories that are waiting for their children, each with its number of unfinished children.
-    let (mut parents, mut last_key) = (HashMap::<u64, (WalkJob, usize)>::new(), 0);
+    let mut parents = HashMap::<u64, (WalkJob, usize)>::new();
+    let mut last_key = 0;
     let mut running = JoinSet::new();
     let mut refused = false;
     loop {

@@ -146,10 +146,11 @@ impl Store {
         On: FnMut(Event<M::Effect>) + Clone + Send + 'static,
     {
         let heartbeat_trigger = Arc::new(Notify::new());
-        let (told, mut on_event) = (Arc::clone(&heartbeat_trigger), on_event);
+        let role_changed = Arc::clone(&heartbeat_trigger);
+        let mut on_event = on_event;
         let on_event = move |event: Event<M::Effect>| {
             if matches!(event, Event::Role(..)) {
-                told.notify_one();
+                role_changed.notify_one();
             }
             on_event(event);
         };

@@ -123,7 +123,9 @@ impl<'a> GroupWritePlan<'a> {
     ) -> Result<BTreeMap<Vec<u8>, PageLocation>, StorageError> {
         let total = rows.bytes().len();
         let length = total.div_ceil(total.div_ceil(PAGE_BYTES).max(1));
-        let (mut leaves, mut lower, mut page) = (BTreeMap::new(), lower, PackedRows::default());
+        let mut leaves = BTreeMap::new();
+        let mut lower = lower;
+        let mut page = PackedRows::default();
         for (key, value) in rows.iter() {
             if !page.bytes().is_empty() && page.bytes().len() + stored_bytes(key, value) / 2 > length {
                 leaves.insert(lower.to_vec(), self.append(&std::mem::take(&mut page))?);
