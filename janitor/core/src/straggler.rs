@@ -30,6 +30,8 @@ pub struct Standings {
     pub own_bytes: u64,
     /// Bytes moved by each other janitor that has a share, keyed by boot id.
     pub others_bytes: BTreeMap<u64, u64>,
+    /// How long all spans that still need repair have been in this janitor's share.
+    pub others_idle_for: Duration,
 }
 
 /// The amount of work that a janitor has in flight at once.
@@ -55,7 +57,11 @@ impl Standings {
         others.sort_unstable();
         let Some(&usual) = others.get(others.len().saturating_sub(1) / 2) else { return Lap::KeptUp };
         let took = self.at.since(start.at);
-        if took < LAP_MIN || usual < FLIGHTS_MIN * u64::from(flight.spans) * flight.block_bytes_max {
+        let others_moved_enough = usual >= FLIGHTS_MIN * u64::from(flight.spans) * flight.block_bytes_max;
+        // In a small repair, the others finish before they have moved that much. This janitor's share may be
+        // larger by chance, so it gets as much time again as they needed.
+        let others_finished_long_ago = self.others_idle_for >= LAP_MIN.max(took / 2);
+        if took < LAP_MIN || !(others_moved_enough || others_finished_long_ago) {
             return Lap::GoesOn;
         }
         let own_bytes = self.own_bytes.saturating_sub(start.own_bytes);
@@ -80,7 +86,9 @@ mod tests {
             own_spans,
             own_bytes,
             others_bytes: (0..).zip(others.iter().copied()).collect(),
+            others_idle_for: Duration::ZERO,
         };
+        let idle = |seconds, now| Standings { others_idle_for: Duration::from_secs(seconds), ..now };
         let start = standings(0, 0, 0, &[0; 3]);
         for (what, now, expected) in [
             ("a tenth of their rate", standings(20, 3, 30, &[300, 280, 310]), Lap::FarBehind),
@@ -90,6 +98,10 @@ mod tests {
             ("only one other is quick", standings(20, 3, 30, &[30, 30, 9000]), Lap::GoesOn),
             ("its first blocks are on their way", standings(20, 0, 0, &[80; 3]), Lap::GoesOn),
             ("too early to say", standings(5, 0, 0, &[900; 3]), Lap::GoesOn),
+            ("the others finished long ago", idle(15, standings(30, 0, 0, &[40; 3])), Lap::FarBehind),
+            ("the others have just finished", idle(12, standings(30, 0, 0, &[40; 3])), Lap::GoesOn),
+            ("its share is larger", idle(15, standings(30, 4, 40, &[40; 3])), Lap::KeptUp),
+            ("the others had no work", idle(30, standings(30, 0, 0, &[0; 3])), Lap::KeptUp),
             ("alone", standings(20, 0, 0, &[]), Lap::KeptUp),
         ] {
             assert_eq!(

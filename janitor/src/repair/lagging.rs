@@ -4,9 +4,11 @@ use std::convert::Infallible;
 use std::sync::atomic::Ordering;
 
 use eggs_janitor_core::straggler::{InFlightLimits, Lap, Standings};
+use eggs_proto::pb;
+use tokio::time::Instant;
 
 use super::{POLL_INTERVAL, RepairRound};
-use crate::context::JanitorContext;
+use crate::context::{JanitorContext, disk_repairs};
 
 /// Returns whether another janitor is working normally. If all others are failing, a slow janitor is better
 /// than none.
@@ -19,11 +21,15 @@ pub(super) fn can_others_take_over(context: &JanitorContext) -> bool {
 impl RepairRound {
     /// Compares this janitor's speed with the others until the future is dropped.
     pub(super) async fn watch_for_lag(&self) -> Infallible {
-        let mut start = self.standings();
+        let mut others_busy_at = Instant::now();
+        let mut start = self.standings(others_busy_at);
         let mut failures = 0;
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
-            let now = self.standings();
+            if self.do_others_have_work() {
+                others_busy_at = Instant::now();
+            }
+            let now = self.standings(others_busy_at);
             let spans = self.context.settings.repairs_in_flight;
             let flight = InFlightLimits { spans, block_bytes_max: self.progress.lock().block_bytes_max };
             let failures_before = std::mem::replace(&mut failures, self.progress.lock().failed);
@@ -47,11 +53,27 @@ impl RepairRound {
         let settings = &self.context.settings;
         let is_limited = settings.repair_rate > 0 || settings.disk_share < 100;
         let next = self.queue.lock().first();
-        let has_work = next.is_some_and(|next| !next.lost && !next.no_room && !next.only_to_move);
+        let has_work = match next {
+            Some(next) => !next.lost && !next.no_room && !next.only_to_move,
+            // The last spans are in flight.
+            None => self.own_spans_left() > 0,
+        };
         has_work && self.context.is_repairing() && !is_limited && !self.yielding.are_users_busy()
     }
 
-    fn standings(&self) -> Standings {
+    fn own_spans_left(&self) -> u64 {
+        self.progress.lock().tallies.values().map(|tally| tally.left).sum()
+    }
+
+    fn do_others_have_work(&self) -> bool {
+        let spans_left = |task: &pb::JanitorTask| {
+            task.spans_total.saturating_sub(task.spans_done).saturating_sub(task.spans_lost)
+        };
+        let all_spans_left: u64 = disk_repairs(&self.context.map.get()).map(spans_left).sum();
+        all_spans_left > self.own_spans_left()
+    }
+
+    fn standings(&self, others_busy_at: Instant) -> Standings {
         let map = self.context.map.get();
         let members = map.janitor.iter().flat_map(|janitor| &janitor.members);
         let others = members.filter(|member| member.boot != self.context.boot && member.share.is_some());
@@ -60,6 +82,7 @@ impl RepairRound {
             own_spans: self.progress.lock().done,
             own_bytes: self.context.bytes_moved.load(Ordering::Relaxed),
             others_bytes: others.map(|member| (member.boot, member.bytes_moved)).collect(),
+            others_idle_for: others_busy_at.elapsed(),
         }
     }
 }
