@@ -145,3 +145,10 @@ class Scripts(unittest.TestCase):
             Api.objects["secrets/mount"] = {"data": {"login": login}} if login else {"kind": "Secret"}
             self.run_script("supervisor", LOGIN_SECRET="mount", STAT=said)
             self.assertEqual(Api.changes, [("PATCH", "secrets/mount", {"data": {"login": good}})] * is_made)
+
+    def test_an_emptied_secret_gets_its_spare_login_unless_that_is_refused(self) -> None:
+        Api.objects["secrets/mount"] = {"kind": "Secret"}
+        for spare, expected in [(b"good, and in use\n", b"good, and in use\n"), (b"revoked\n", b"good\n")]:
+            Api.objects["secrets/mount-spare"] = {"data": {"login": base64.b64encode(spare).decode()}}
+            self.run_script("supervisor", LOGIN_SECRET="mount")
+            self.assertEqual(Api.changes, [("PATCH", "secrets/mount", {"data": {"login": base64.b64encode(expected).decode()}})])

@@ -96,6 +96,14 @@ rules:
     verbs:
     - get
     - patch
+  - apiGroups:
+    - ""
+    resourceNames:
+    - eggsfs-mount-spare
+    resources:
+    - secrets
+    verbs:
+    - get
 ---
 # Source: eggsfs/templates/supervisor.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -418,13 +426,26 @@ spec:
                   done
               }
               
+              # Extracts the login of a Secret into a file, and succeeds unless the login is missing or the cluster refuses it.
+              has_login() { # secret
+                  field "$1" data login | base64 -d >"$private/login"
+                  [[ -s $private/login ]] || return
+                  # Only a refusal counts: a cluster that does not answer says nothing about the login.
+                  [[ $(env -u EGGS_SECRET_FILE EGGS_LOGIN_FILE="$private/login" eggsctl stat / 2>&1) != *'does not accept the login'* ]]
+              }
+              
               keep_login() {
-                  local path=/api/v1/namespaces/$NAMESPACE/secrets/$LOGIN_SECRET secret login
+                  local path=/api/v1/namespaces/$NAMESPACE/secrets/$LOGIN_SECRET secret spare login
                   secret=$(api GET "$path") || return
-                  field "$secret" data login | base64 -d >"$private/login"
-                  if [[ -s $private/login ]]; then
-                      # Only a refusal counts: a cluster that does not answer says nothing about the login.
-                      [[ $(env -u EGGS_SECRET_FILE EGGS_LOGIN_FILE="$private/login" eggsctl stat / 2>&1) == *'does not accept the login'* ]] || return
+                  if has_login "$secret"; then return; fi
+                  # Helm's --force empties the Secret. A new login would revoke the one that the running mounts use, so restore the chart's copy.
+                  if ! spare=$(api GET "$path-spare" 2>&1) && [[ $spare != *'error: 404'* ]]; then
+                      echo "$spare"
+                      return
+                  fi
+                  if has_login "$spare"; then
+                      api PATCH "$path" "{\"data\": {\"login\": \"$(field "$spare" data login)\"}}" >/dev/null && echo "the login of the mounts is restored"
+                      return
                   fi
                   eggsctl user rm "$user" >/dev/null 2>&1
                   login=$(eggsctl user add "$user" --role writer 2>"$private/error") || { cat "$private/error" && return; }

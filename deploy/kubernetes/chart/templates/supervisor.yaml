@@ -12,6 +12,8 @@
 {{- if $makesLogin }}
 {{- $rules = append $rules
   (dict "apiGroups" (list "") "resources" (list "secrets") "resourceNames" (list (printf "%s-mount" $name)) "verbs" (list "get" "patch")) }}
+{{- $rules = append $rules
+  (dict "apiGroups" (list "") "resources" (list "secrets") "resourceNames" (list (printf "%s-mount-spare" $name)) "verbs" (list "get")) }}
 {{- end }}
 {{- include "eggsfs.account" (dict "root" . "part" "supervisor" "rules" $rules) }}
 ---
@@ -39,4 +41,17 @@ apiVersion: v1
 kind: Secret
 metadata:
   {{- include "eggsfs.metadata" (list . "mount") | nindent 2 }}
+{{- with dig "data" "login" "" (lookup "v1" "Secret" .Release.Namespace (printf "%s-mount" $name)) }}
+---
+# `--force` empties the Secret above, and the supervisor restores it from this copy. As a hook, the copy is not changed by a rollback.
+apiVersion: v1
+kind: Secret
+metadata:
+  {{- include "eggsfs.metadata" (list $ "mount-spare") | nindent 2 }}
+  annotations:
+    helm.sh/hook: pre-upgrade
+    helm.sh/hook-weight: "-1"
+data:
+  login: {{ . | quote }}
+{{- end }}
 {{- end }}
