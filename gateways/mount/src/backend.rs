@@ -126,8 +126,9 @@ impl MountedCluster {
         directory: InodeId,
         after: &Bytes,
         plus: bool,
+        entries_max: u32,
     ) -> Result<Page, MountCallError> {
-        let page = if after.is_empty() { FIRST_PAGE } else { PAGE };
+        let page = if after.is_empty() { FIRST_PAGE } else { entries_max };
         let options = ListOptions { after: after.clone(), attributes: true, page, ..ListOptions::default() };
         let mut listing = self.client.at(at).list_inode(directory, options);
         if !plus {
@@ -396,13 +397,18 @@ impl RunningMount {
         view: View,
         directory: InodeId,
         after: &Bytes,
+        first: u64,
         plus: bool,
     ) -> Result<Page, MountCallError> {
+        // An NFS server reads only a few entries before it closes the directory, so its pages grow with the
+        // number of entries that it has read.
+        let growing = u32::try_from(first).unwrap_or(PAGE).clamp(FIRST_PAGE, PAGE);
+        let entries_max = if self.export.is_some() { growing } else { PAGE };
         if after.is_empty() {
             Box::pin(self.cluster.client.look_for_new_grants_in(directory)).await;
         }
         match view {
-            View::Now => self.cluster.page(Time::ZERO, directory, after, plus).await,
+            View::Now => self.cluster.page(Time::ZERO, directory, after, plus, entries_max).await,
             View::At(at) => past::page(self, PageKey { at, directory, after: after.clone(), plus }).await,
             View::Dead => dead::list(&self.cluster.client, directory, after, PAGE as usize).await,
         }
@@ -491,12 +497,15 @@ impl RunningMount {
                 file.give_name(place.clone()).await.map(|()| done())?
             }
             Call::ReadLink { inode } => Answer::Target(cluster.client.read_link_inode(*inode).await?),
-            Call::List { view, directory, after, plus, .. } => {
-                Answer::Page(self.list_page(*view, *directory, after, *plus).await?)
+            Call::List { view, directory, after, first, plus } => {
+                Answer::Page(self.list_page(*view, *directory, after, *first, *plus).await?)
             }
             Call::Nearby { directory, after, .. } => Answer::Page(cluster.nearby(*directory, after).await?),
             Call::ListAhead { directory, next } => cluster.list_ahead(*directory, next).await?,
-            Call::Named { place } => Answer::Found(self.find(View::Now, place).await?),
+            Call::Named { place } => Answer::Found(match request {
+                Request::Attributes { node } => self.count_links(*node, place).await?,
+                _ => self.find(View::Now, place).await?,
+            }),
             Call::Make { place, what, permissions } => {
                 let opening = if let Request::Create { how, .. } = request { Some(*how) } else { None };
                 let Made { inode, at } = self.make(place, what, permissions, opening).await?;

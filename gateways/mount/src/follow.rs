@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use eggs_client::{ClientError, FileReader, Metadata, OtherName, Went};
 use eggs_mount_core::names::OpenVersion;
@@ -25,6 +26,9 @@ const TRIES_MAX: usize = 16;
 const RENAMES_MAX: usize = 16;
 /// An open file counts as removed if its old name has since had more than this many versions of other files.
 const VERSIONS_MAX: usize = 1024;
+/// How long a `stat` of an open file waits for its link count. Programs must be able to keep writing during an
+/// outage.
+const LINK_COUNT_TIMEOUT: Duration = Duration::from_millis(500);
 
 type Turn = tokio::sync::Mutex<()>;
 
@@ -118,6 +122,7 @@ impl MountedCluster {
 impl RunningMount {
     async fn newest(&self, node: NodeId, open: &OpenVersion) -> Result<Option<FileReader>, ClientError> {
         let newest = self.cluster.find(open.place.clone(), open.attributes.identity).await?;
+        self.names().note_whether_named(node, newest.is_some());
         let Some((reader, place)) = newest else { return Ok(None) };
         if let Some(export) = &self.export
             && !place.directory.is_anchor()
@@ -129,6 +134,14 @@ impl RunningMount {
             self.names().found_elsewhere(node, open, place);
         }
         Ok(Some(reader))
+    }
+
+    /// Returns the newest version of an open file that was last seen at `place`, for its link count.
+    pub async fn count_links(&self, node: NodeId, place: &NameInDir) -> Result<InodeInfo, Errno> {
+        let identity = self.names().open_version(node).ok_or(Errno::AGAIN)?.attributes.identity;
+        let located = tokio::time::timeout(LINK_COUNT_TIMEOUT, self.cluster.locate(place.clone(), identity));
+        let Ok(Ok(newest)) = located.await else { return Err(Errno::AGAIN) };
+        newest.map(|(metadata, _)| found(metadata)).ok_or(Errno::NOENT)
     }
 
     /// Moves an open file to its newest version if the file has only grown. Returns that version if the node

@@ -32,6 +32,8 @@
 //! - **MT-20** A name is reported missing, or a directory's current contents are listed, only if the
 //!   directory was at its path, or not in any tree that is being removed, less than `PUBLISH_PAUSE` before
 //!   the reply or after it.
+//! - **MT-25** A listing that resumes at an offset continues after the name for which that offset was
+//!   returned, or fails. In an exported mount, this also holds for another handle and another mount process.
 //!
 //! Items added to this crate after 0.3.0 are internal, unless `client/api.txt` lists them.
 

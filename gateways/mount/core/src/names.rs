@@ -22,8 +22,10 @@ mod exported;
 mod following;
 mod inherited;
 mod link;
+mod link_count;
 mod listing;
 mod listing_cache;
+mod listing_seek;
 mod lock_files;
 mod locked;
 mod lookup;
@@ -33,6 +35,7 @@ mod make;
 mod moved;
 mod newest;
 mod nodes;
+mod offsets;
 mod open;
 mod past;
 mod reachable;
@@ -68,6 +71,7 @@ use lookup_open::ThreadLookup;
 use lookup_prefetch::LookupPrefetcher;
 use moved::RemoteRenameTracker;
 use nodes::Nodes;
+use offsets::CookieNames;
 use open::RefusedOpen;
 use past::Instants;
 use reachable::Reachable;
@@ -103,6 +107,7 @@ pub struct Names {
     /// Open files.
     opened: BTreeMap<HandleId, OpenFileEntry>,
     listings: BTreeMap<HandleId, DirHandleListing>,
+    cookies: CookieNames,
     last_handle: u64,
     incarnation: Incarnation,
     /// The generation of all nodes, if the mount is [`exported`].
@@ -170,6 +175,7 @@ impl Names {
             nodes: Nodes::new(settings.view, root, now + settings.believed),
             opened: BTreeMap::new(),
             listings: BTreeMap::new(),
+            cookies: CookieNames::default(),
             last_handle: 0,
             incarnation: Incarnation::default(),
             exported_generation: None,
@@ -209,7 +215,10 @@ impl Names {
                 let next = match question.call {
                     Call::Mounted | Call::CheckPath { .. } => self.have_checked(&question, answer),
                     Call::MakeEggs { .. } => self.have_made_eggs(&question, answer),
-                    Call::Named { ref place } => self.change_named(place, &question, answer),
+                    Call::Named { ref place } => match question.request {
+                        Request::Attributes { node } => self.have_counted_links(node, &question, answer),
+                        _ => self.change_named(place, &question, answer),
+                    },
                     Call::ListAhead { directory, .. } => self.have_listed_ahead(directory, &question, answer),
                     Call::GiveName { node, ref place } => {
                         self.have_given_name(node, place, &question, answer)
@@ -234,6 +243,11 @@ impl Names {
 
     fn go_on(&mut self, id: RequestId, request: Request, next: Decision) {
         self.note_stale_open(&request, &next);
+        let next = if let Request::Lookup { parent, .. } = request {
+            self.below_stand_in(parent, next)
+        } else {
+            next
+        };
         let ask = |call, held| {
             let question = Question { request, call, asked: self.changes, asked_at: self.now, held };
             Output::Ask { id, question: Box::new(question) }
@@ -253,7 +267,7 @@ impl Names {
         match request {
             Request::Lookup { parent, name, .. } if name == "." => self.lookup_itself(*parent),
             Request::Lookup { parent, name, thread } => self.lookup(*parent, name, *thread),
-            Request::Attributes { node } => self.attributes(*node),
+            Request::Attributes { node } => self.count_links(*node),
             Request::SetAttributes { node, .. }
             | Request::SetXattr { node, .. }
             | Request::SetAcl { node, .. }
@@ -377,6 +391,8 @@ impl Names {
         // For a directory, a link count of 1 means that subdirectories are not counted.
         let least = u32::from(self.nodes.get(node).is_some_and(|node| node.view != View::Now));
         let links = attributes.links.map_or(u32::from(!removed), |links| links.names.max(least));
+        let following = self.nodes.get(node).and_then(|node| node.following.as_ref());
+        let links = if following.is_some_and(|following| following.is_unlinked) { 0 } else { links };
         Shown { node, generation, attributes, links, believed }
     }
 
@@ -404,6 +420,11 @@ impl Names {
     /// Adjusts the node limit with `scale`, for hosts with little memory.
     pub fn scale_memory(&mut self, scale: fn(usize) -> usize) {
         self.nodes.count_max = scale(self.nodes.count_max);
+    }
+
+    /// Returns whether the mount refuses all changes, whatever flags the kernel has for it.
+    pub fn is_read_only(&self) -> bool {
+        self.settings.read_only || self.settings.view != View::Now
     }
 
     /// Returns how long the kernel caches a name.

@@ -115,7 +115,7 @@ pub enum When {
 /// Which entries of a directory the kernel wants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Wanted {
-    /// Number of the first wanted entry. `.` is number 0.
+    /// The [offset](Named::offset) of the entry before the first wanted one, or 0 for the start.
     pub offset: u64,
     /// Maximum size of the reply, in bytes.
     pub room: u32,
@@ -321,7 +321,8 @@ pub enum Call {
     /// Lists the first page of a directory, with attributes, and prefetches listings for a tree walk that
     /// descends into the directory and then continues with `next`. Answers `Pages`.
     ListAhead { directory: InodeId, next: Vec<InodeId> },
-    /// Looks up the name of a file whose attributes are about to be changed. Answers `Found`.
+    /// Looks up the name of a file whose attributes are about to be changed. For a `stat` of an open file,
+    /// finds that file instead, wherever it has moved from `place`. Answers `Found`.
     Named { place: NameInDir },
     /// Makes a real `.eggs` for a request that needs one. Answers `Made`.
     MakeEggs { place: NameInDir, permissions: NewPermissions },

@@ -68,7 +68,7 @@ pub(super) async fn page(mount: &RunningMount, key: PageKey) -> Result<Page, Mou
     {
         return Ok(page);
     }
-    let page = cluster.page(key.at, key.directory, &key.after, key.plus).await?;
+    let page = cluster.page(key.at, key.directory, &key.after, key.plus, super::PAGE).await?;
     cluster.past.keep_page(key, &page);
     Ok(page)
 }

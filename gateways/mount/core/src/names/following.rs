@@ -29,6 +29,10 @@ pub(super) struct Following {
     /// A version that cannot grow any more, because the file has since been rewritten or removed.
     superseded: Option<InodeId>,
     ask_at: Duration,
+    /// When the link count expires ([`super::link_count`]).
+    pub count_links_at: Duration,
+    /// Whether the file had no name when the cluster was last asked.
+    pub is_unlinked: bool,
 }
 
 /// The version of a file that is open, and the handles that have it open.

@@ -1,9 +1,9 @@
 //! Open directories.
 //!
-//! Entries are numbered in name order, and 0 and 1 are `.` and `..`. The kernel resumes a listing from a
-//! number, but the cluster resumes after a name. A listing therefore remembers names by number: all names of
-//! its current page, and a few from earlier pages. Names that are created or removed in the meantime do not
-//! shift the others, so each name is listed at most once, and `rm -r` can remove what it reads.
+//! Entries are numbered in name order, and 0 and 1 are `.` and `..`. The kernel resumes a listing from an
+//! [offset](super::offsets), but the cluster resumes after a name. [`super::listing_seek`] finds the name of
+//! an offset, and the number that the next entry has here. Names that are created or removed in the meantime
+//! do not shift the others, so each name is listed at most once, and `rm -r` can remove what it reads.
 //!
 //! The root may switch to another directory while it is being listed. The listing then ends with ESTALE
 //! unless it is complete, because the kernel would treat the rest of the old directory as names in the new
@@ -18,6 +18,8 @@ use eggs_proto::{InodeId, InodeType, Time};
 
 use super::dot_eggs::{SNAPSHOTS, is_special, top};
 use super::listing_cache::{CachedListingEntry, DirChangeStamp, PartialCachedListing};
+use super::listing_seek::SEARCHING;
+use super::offsets::NumberedNames;
 use super::{Decision, Names, Outcome, RequestStep, stale_if_gone};
 use crate::attributes::View;
 use crate::errno::Errno;
@@ -67,8 +69,14 @@ impl ReplySpace {
 pub(super) struct DirHandleListing {
     pub node: NodeId,
     /// The directory that the node represented when the listing started.
-    directory: InodeId,
+    pub directory: InodeId,
     opened_at: Duration,
+    pub numbered: NumberedNames,
+    /// The number of the first entry that the current request wants.
+    pub requested: u64,
+    /// Whether the entries are numbered from a name to which the listing has jumped, rather than from the
+    /// start of the directory.
+    has_jumped: bool,
     page: Page,
     /// If the page was prefetched, how old it was when the listing started ([`super::walk`]).
     pub age: Duration,
@@ -96,6 +104,9 @@ impl DirHandleListing {
             node,
             directory,
             opened_at,
+            numbered: NumberedNames::default(),
+            requested: 0,
+            has_jumped: false,
             page: Page::default(),
             age: Duration::ZERO,
             first: FIRST,
@@ -109,14 +120,51 @@ impl DirHandleListing {
         }
     }
 
-    /// Loads all entries of a virtual directory. Only `.eggs/snapshots` has any.
+    /// Returns the number of the entry after `name`. If that name is not loaded, the listing continues after
+    /// it with the entry number `otherwise`.
+    pub fn seek_after(&mut self, name: Bytes, otherwise: u64) -> u64 {
+        let loaded = match &self.kept {
+            Some(kept) => kept.binary_search_by(|entry| entry.name.cmp(&name)).map(|at| FIRST + at as u64),
+            None => {
+                let found = self.page.entries.binary_search_by(|entry| entry.name.cmp(&name));
+                found.map(|at| self.first + at as u64)
+            }
+        };
+        if let Ok(number) = loaded {
+            return number + 1;
+        }
+        self.unload();
+        self.has_jumped = true;
+        self.first = otherwise;
+        self.remembered.insert(otherwise - 1, name);
+        otherwise
+    }
+
+    /// Makes entry numbers count from the start of the directory again.
+    pub fn count_from_start(&mut self) {
+        if self.has_jumped {
+            self.unload();
+        }
+    }
+
+    /// Drops all entries, but not the meaning of the offsets that were returned.
+    fn unload(&mut self) {
+        let numbered = std::mem::take(&mut self.numbered);
+        *self =
+            DirHandleListing { numbered, ..DirHandleListing::new(self.node, self.directory, self.opened_at) };
+    }
+
+    /// Loads the remaining entries of a virtual directory. Only `.eggs/snapshots` has any.
     fn load_special(&mut self, snapshots: BTreeMap<Bytes, Past>) {
         let listed = |(name, past): (&Bytes, &Past)| Listed {
             name: name.clone(),
             inode: past.root.attributes.inode,
             found: Some(past.root.clone()),
         };
-        self.page = Page { entries: snapshots.iter().map(listed).collect(), ended: true };
+        let (after, first) = self.before(self.first);
+        let entries = snapshots.iter().filter(|(name, _)| **name > after).map(listed).collect();
+        self.page = Page { entries, ended: true };
+        self.first = first;
         (self.snapshots, self.known_until) = (snapshots, Duration::MAX);
     }
 
@@ -176,12 +224,14 @@ impl Names {
         Ok(RequestStep::Reply(Reply::Opened(Opened { handle, keep_pages: false, flushes: false })))
     }
 
-    pub(super) fn list(&mut self, handle: HandleId, wanted: Wanted) -> Decision {
+    /// Lists a directory from an entry number on.
+    pub(super) fn list_numbered(&mut self, handle: HandleId, wanted: Wanted) -> Decision {
         let (view, directory) = self.directory(self.listings.get(&handle).ok_or(Errno::BADF)?.node)?;
         let listing = self.listings.get_mut(&handle).ok_or(Errno::BADF)?;
         if wanted.offset == 0 {
             // rewinddir(3) must show the current contents.
-            *listing = DirHandleListing::new(listing.node, directory, listing.opened_at);
+            listing.directory = directory;
+            listing.unload();
             if view == View::Now && self.kept.has(directory) {
                 return Ok(RequestStep::Ask(Call::Stat { view, inode: directory }));
             }
@@ -258,7 +308,7 @@ impl Names {
                 entry: None,
             }
         }));
-        Ok(RequestStep::Reply(Reply::Names(names)))
+        self.reply_with_names(handle, names)
     }
 
     /// Returns whichever of `.` and `..` are requested.
@@ -296,7 +346,7 @@ impl Names {
                 let ended = listing.page.ended;
                 let names = self.names_from(handle, at, wanted);
                 if ended || !names.is_empty() {
-                    return Ok(RequestStep::Reply(Reply::Names(names)));
+                    return self.reply_with_names(handle, names);
                 }
                 // All remaining entries of the page have been deleted. Fetch the next page, because an empty
                 // reply would signal the end of the directory.
@@ -319,6 +369,10 @@ impl Names {
         }
         // Return ESTALE instead of ENOENT, which the C library would treat as the end of the directory.
         let answer = answer.map_err(stale_if_gone)?;
+        if let (Call::List { view, first: SEARCHING, .. }, Answer::Page(page)) = (&question.call, &answer) {
+            return self.have_searched(handle, wanted, *view, page);
+        }
+        let wanted = Wanted { offset: listing.requested, ..wanted };
         let (view, first, plus, page) = match (&question.call, answer) {
             (Call::List { view, first, plus, .. }, Answer::Page(page)) => (view, first, plus, page),
             (Call::Stat { .. }, Answer::Found(found)) => {

@@ -16,7 +16,16 @@ impl Names {
         if let (Request::Open { how, .. } | Request::Create { how, .. }, Err(Errno::STALE)) = (request, next)
             && self.refused_at(how.thread).is_none()
         {
-            self.note_refusal(how.thread, None);
+            self.note_refusal(how.thread, self.opened_name(request));
+        }
+    }
+
+    fn opened_name(&self, request: &Request) -> Option<NameInDir> {
+        let (id, name) = request.about().1?;
+        let node = self.nodes.get(id)?;
+        match name {
+            Some(name) => Some(NameInDir { directory: node.inode(), name: name.clone() }),
+            None => node.name().or(node.last_place.as_deref()).cloned(),
         }
     }
 

@@ -180,9 +180,8 @@ impl Names {
         self.outputs.extend(self.nodes.too_many().into_iter().map(Output::Notice));
         // A directory has only one name, so the kernel normally moves its cached entry by itself. But during
         // the lookup for a rename, the kernel cannot move a directory away from another parent: the rename
-        // fails with ESTALE and is retried once. The old name must be invalidated before that retry. This
-        // does not help if a program is in the directory: the kernel then keeps it under the old parent until
-        // a lookup that is not for a rename.
+        // fails with ESTALE and is retried once. Invalidating the old name lets that retry succeed even if
+        // the rename is not recognised (`moved`), unless a program is in the directory.
         let is_moved_by_kernel = |former: &NameInDir| view != View::Now || former.directory == found_in;
         let former =
             seen.former.filter(|former| !seen.attributes.is_directory() || !is_moved_by_kernel(former));

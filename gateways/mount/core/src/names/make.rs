@@ -144,6 +144,8 @@ impl Names {
         self.changes += 1;
         self.changed_names.note(self.changes, place.clone());
         self.kept.forget(place.directory);
+        // The request may have come through a stand-in for the directory's node.
+        let directory = self.node_of(place.directory).unwrap_or(directory);
         let Some(node) = self.nodes.get_mut(directory) else { return };
         node.changed = self.changes;
         match at {

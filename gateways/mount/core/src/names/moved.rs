@@ -7,6 +7,10 @@
 //!
 //! Only lookups made for a rename are refused, which the I/O shell detects: mkdir(2) would pass the error on
 //! to the program, and open(2) needs its one retry for new versions.
+//!
+//! During a rename, the kernel also cannot take a directory that is in use away from its old parent. The
+//! repeated lookup of a moved directory therefore gets a *stand-in*: a second node, whose name the kernel may
+//! not cache. The next lookup finds the real node, and the kernel can then move it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,7 +19,7 @@ use super::{Decision, Names, Outcome, RequestStep};
 use crate::attributes::{Attributes, View};
 use crate::errno::Errno;
 use crate::numbers::NodeId;
-use crate::request::{Answer, Call, NameInDir, Reply};
+use crate::request::{Answer, Call, Entry, NameInDir, Reply};
 
 /// How long the look-ups of one system call may take.
 const CALL_MAX: Duration = Duration::from_secs(5);
@@ -50,7 +54,10 @@ impl Names {
         let now = self.now;
         moved.nodes.retain(|_, at| now < *at + CALL_MAX);
         moved.refused.retain(|_, at| now < *at + CALL_MAX);
-        let former = self.nodes.get(id).and_then(|node| node.place.as_ref());
+        // A directory that is in use stays under its old parent even after that name was found missing.
+        let former = self.nodes.get(id).and_then(|node| {
+            node.place.as_ref().or(node.last_place.as_deref().filter(|_| found.is_directory()))
+        });
         if former.is_some_and(|former| former != place) && moved.nodes.len() < NODES_MAX {
             moved.nodes.insert(id, now);
         }
@@ -60,7 +67,7 @@ impl Names {
         {
             return false;
         }
-        if moved.refused.contains_key(&thread) {
+        if moved.refused.contains_key(&thread) && !found.is_directory() {
             moved.nodes.remove(&id);
         }
         moved.nodes.contains_key(&id)
@@ -74,8 +81,35 @@ impl Names {
             self.moved.nodes.remove(&node);
             return Ok(RequestStep::Reply(Reply::Entry(*entry)));
         }
+        if entry.shown.attributes.is_directory() && self.moved.refused.contains_key(thread) {
+            return self.with_stand_in(*entry);
+        }
         self.moved.refused.insert(*thread, self.now);
         self.nodes.forget(node, 1);
         Err(Errno::STALE)
+    }
+
+    /// Replies to the lookup of a directory with a stand-in for the node in `entry`.
+    fn with_stand_in(&mut self, entry: Entry) -> Decision {
+        let found = self.nodes.get(entry.shown.node).ok_or(Errno::STALE)?.info();
+        let attributes = found.attributes;
+        let stand_in = self.nodes.stand_in(found);
+        self.nodes.forget(entry.shown.node, 1);
+        let shown = self.show(stand_in, attributes, Duration::ZERO);
+        Ok(RequestStep::Reply(Reply::Entry(Entry { shown, believed: Duration::ZERO })))
+    }
+
+    /// Replaces a subdirectory of a stand-in with a stand-in too, because the kernel has the subdirectory's
+    /// node under the real parent.
+    pub(super) fn below_stand_in(&mut self, parent: NodeId, next: Decision) -> Decision {
+        let is_stand_in = self.nodes.get(parent).is_some_and(|node| node.is_stand_in);
+        match next? {
+            RequestStep::Reply(Reply::Entry(entry))
+                if is_stand_in && entry.shown.attributes.is_directory() =>
+            {
+                self.with_stand_in(entry)
+            }
+            step => Ok(step),
+        }
     }
 }

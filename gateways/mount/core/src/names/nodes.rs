@@ -48,6 +48,8 @@ pub(super) struct KernelNode {
     pub linked: Option<u64>,
     /// When the kernel last received a cacheable name for this node.
     pub named_at: Option<Duration>,
+    /// Whether the node is a second node of a directory, which exists only for a rename ([`super::moved`]).
+    pub is_stand_in: bool,
     /// Whether the node's name was removed through this mount.
     pub removed: bool,
     /// The version whose pages the kernel may have cached (MT-10).
@@ -111,15 +113,20 @@ impl KernelNode {
         other.is_file() && self.attributes.is_file() && self.attributes.identity == other.identity
     }
 
+    /// Stores newer hard link information. It is always accepted: a file never loses its hidden directory
+    /// (anchor), and its link count can change regardless of who is writing it.
+    pub fn learn_links(&mut self, found: &Attributes, asked: u64) {
+        if found.links.is_some() && asked >= self.counted {
+            self.attributes.links = found.links;
+            self.counted = asked;
+        }
+    }
+
     /// Stores metadata from the cluster. Returns false, and keeps the current attributes, if the node was
     /// changed through this mount since the request was sent.
     pub fn learn(&mut self, found: InodeInfo, asked: u64, until: Duration) -> bool {
         self.linked.take_if(|linked| *linked <= asked);
-        // Always accept newer hard link information: a file never loses its hidden directory (anchor), and
-        // its link count can change regardless of who is writing it.
-        if found.attributes.links.is_some() && asked >= self.counted {
-            (self.attributes.links, self.counted) = (found.attributes.links, asked);
-        }
+        self.learn_links(&found.attributes, asked);
         if self.written.is_some() {
             // The cluster does not know about the local writes yet.
             return true;
@@ -268,6 +275,7 @@ impl Nodes {
             counted: 0,
             linked: None,
             named_at: None,
+            is_stand_in: false,
             removed: false,
             pages: None,
             has_news: false,
@@ -348,6 +356,17 @@ impl Nodes {
         let id = self.number(View::Now, &found.attributes);
         self.insert(id, View::Now, found, Duration::ZERO);
         self.nodes.entry(id).and_modify(|node| node.lookups = 1);
+        id
+    }
+
+    /// Creates a second node of a directory, with a lookup count of one.
+    pub fn stand_in(&mut self, found: InodeInfo) -> NodeId {
+        let id = self.own.next();
+        self.insert(id, View::Now, found, Duration::ZERO);
+        if let Some(node) = self.nodes.get_mut(&id) {
+            node.lookups = 1;
+            node.is_stand_in = true;
+        }
         id
     }
 

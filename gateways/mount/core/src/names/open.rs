@@ -27,7 +27,7 @@ const REFUSED_MAX: usize = 1024;
 /// Record of a thread whose last open was refused.
 #[derive(Debug)]
 pub(super) struct RefusedOpen {
-    /// The name that had another version, or `None` if the open was refused for a different reason.
+    /// The name that was being opened, if it is known.
     place: Option<NameInDir>,
     at: Duration,
 }
@@ -54,7 +54,7 @@ impl Names {
         // Allow twice the timeout, because the kernel's cache timeout starts only when it receives the reply.
         let is_believed = node.named_at.is_some_and(|at| self.now < at + 2 * self.settings.believed);
         if node.has_lost_name && node.name().is_none() && is_believed && self.refused_at(thread).is_none() {
-            self.note_refusal(thread, None);
+            self.note_refusal(thread, node.last_place.as_deref().cloned());
             return Err(Errno::STALE);
         }
         Ok(())
@@ -90,11 +90,17 @@ impl Names {
     /// Opens a node that matches what its name points to, and continues the open or truncation that requested
     /// it.
     fn open_for(&mut self, request: &Request, id: NodeId, handle: HandleId, how: Opening) -> Decision {
+        let looked_up = self.found_for_retry(id, how.thread);
+        self.refused.remove(&how.thread);
         self.begin_open(id, handle, how.changes());
         if !how.changes() {
             return Ok(RequestStep::Reply(Reply::Opened(self.opened(id, handle, false))));
         }
-        let file = self.nodes.writable(id).ok_or(Errno::STALE)?;
+        let mut file = self.nodes.writable(id).ok_or(Errno::STALE)?;
+        if file.first == handle {
+            // The open counts as if it had come right after its lookup, when the file still had this name.
+            file.place = file.place.or(looked_up);
+        }
         Ok(RequestStep::Ask(match *request {
             Request::Truncate { size, thread, .. } => Call::Truncate { file, handle, size, thread },
             _ => Call::Write { file, handle, how, is_new: false },
@@ -170,7 +176,6 @@ impl Names {
         if let Some(node) = self.nodes.get_mut(id).filter(|node| node.view == View::Now) {
             node.learn(found, question.asked, until);
         }
-        self.refused.remove(&how.thread);
         self.open_for(&question.request, id, handle, how)
     }
 
@@ -178,8 +183,10 @@ impl Names {
         self.nodes.open(id);
         let link = self.anchored(id).and_then(|_| self.nodes.get(id)?.name().cloned());
         self.opened.insert(handle, OpenFileEntry { node: id, writes, link });
+        let count_links_at = self.next_link_count();
         let Some(node) = self.nodes.get_mut(id) else { return };
         let following = node.following.get_or_insert_default();
+        following.count_links_at = count_links_at;
         following.last_opened = Some(handle);
         if writes {
             node.written = node.written.or(Some(handle));
@@ -212,8 +219,12 @@ impl Names {
         let inode = node.inode();
         let Some(asked) = asked else { return Err(Errno::STALE) };
         let is_second = self.is_opened_again(how.thread, asked);
-        self.refused.remove(&how.thread);
+        let is_found_again = self.found_for_retry(id, how.thread).is_some();
+        if !is_found_again {
+            self.refused.remove(&how.thread);
+        }
         let place = match node.place.clone() {
+            _ if is_found_again => None,
             Some(_) if is_second => None,
             Some(place) if place == *asked => {
                 self.nearby.forget(place.directory);
@@ -229,6 +240,12 @@ impl Names {
         };
         let handle = self.next_handle();
         Ok(RequestStep::Ask(Call::Open { view, place, inode, handle }))
+    }
+
+    /// Returns the name under which a thread has found a node for the retry of a refused open.
+    fn found_for_retry(&self, id: NodeId, thread: u32) -> Option<NameInDir> {
+        let place = self.found_since(thread, id, self.refused_at(thread)?)?;
+        self.is_opened_again(thread, &place).then_some(place)
     }
 
     /// Returns when the thread's open was refused, if the kernel may be retrying it.

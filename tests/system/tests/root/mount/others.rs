@@ -2,11 +2,12 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{ErrorKind, Write as _};
-use std::process::Command;
+use std::os::fd::AsRawFd as _;
+use std::os::unix::fs::MetadataExt as _;
 
-use eggs_tests::{MountedDirectory, Process, TOO_LONG, Up, run, scratch, until, write_private};
+use eggs_tests::{MountedDirectory, TOO_LONG, Up, scratch, until, write_private};
 
-use super::InBackground;
+use super::{CACHE_EXPIRY_WAIT, InBackground, two_mounts};
 
 #[test]
 fn directory_moved_by_another_client_can_be_renamed_again() {
@@ -19,47 +20,106 @@ fn directory_moved_by_another_client_can_be_renamed_again() {
     for parent in ["in", "work", "done"] {
         fs::create_dir(at(parent)).unwrap();
     }
-    let move_on = |n: &usize| {
+    let move_on = |n: usize| {
         let [first, second, third] = ["in", "work", "done"].map(|parent| format!("{parent}/{n}"));
         fs::create_dir(at(&first)).unwrap();
         ctl.ok(&format!("mv /{first} /{second}"));
         // The kernel still caches the directory under its old parent, and no program looks it up before this
         // rename.
-        fs::rename(at(&second), at(&third)).is_ok()
+        fs::rename(at(&second), at(&third)).unwrap();
     };
-    let moved = (0..MOVES).filter(move_on).count();
-    // On a busy host, the kernel may retry the rename before it has dropped the old name.
-    assert!(moved > MOVES / 2, "{moved} of {MOVES}");
-    assert_eq!(ctl.names("/done").len(), moved);
+    (0..MOVES).for_each(move_on);
+    assert_eq!(ctl.names("/done").len(), MOVES);
     mount.stop();
     up.stop();
 }
 
-/// During a rename, the kernel cannot detach a directory from its old parent, and it does not evict a
-/// directory that is in use. After failing, `mv` looks the directory up, which moves the cached entry to its
-/// new location.
+/// During a rename, the kernel cannot detach a directory that is in use from its old parent.
 #[test]
-fn busy_directory_moved_by_another_client_is_renamed_by_second_mv() {
+fn busy_directory_moved_by_another_client_can_be_renamed() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
     let mount = MountedDirectory::start(up.address(), &folder.path().join("m"), &[]);
     let at = |name: &str| mount.path().join(name);
-    for directory in ["in", "in/d", "work", "done"] {
-        fs::create_dir(at(directory)).unwrap();
+    ctl.ok("mkdir -p /in /work /done");
+    for (name, renamed) in [("plain", "plain"), ("missed", "missed"), ("parent", "parent/below")] {
+        fs::create_dir_all(at(&format!("in/{renamed}"))).unwrap();
+        let in_use = File::open(at(&format!("in/{renamed}"))).unwrap();
+        ctl.ok(&format!("mv /in/{name} /work/{name}"));
+        if name == "missed" {
+            until("the old name is gone", TOO_LONG, || fs::metadata(at("in/missed")).err());
+        }
+        let target = at(&format!("done/{name}"));
+        fs::rename(at(&format!("work/{renamed}")), &target).unwrap();
+        assert_eq!(fs::metadata(&target).unwrap().ino(), in_use.metadata().unwrap().ino(), "{name}");
+        assert_eq!(fs::read_link(format!("/proc/self/fd/{}", in_use.as_raw_fd())).unwrap(), target);
     }
-    let mut program = Process::spawn("sleep", Command::new("sleep").arg("600").current_dir(at("in/d")));
-    ctl.ok("mv /in/d /work/d");
-    let places = [at("work/d"), at("done/d")];
-    let mv = || run(Command::new("mv").args(&places).env("LC_ALL", "C"), b"", TOO_LONG);
-    let first = mv();
-    if first.code != Some(0) {
-        assert!(first.stderr.contains("Stale file handle"), "{}", first.stderr);
-        mv().ok();
-    }
-    assert_eq!(ctl.names("/done"), ["d"]);
-    program.kill();
+    assert_eq!(ctl.names("/done"), ["missed", "parent", "plain"]);
     mount.stop();
+    up.stop();
+}
+
+#[test]
+fn open_file_shows_the_link_count_that_another_host_has_changed() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let [one, other] = two_mounts(up.address(), folder.path(), &[]);
+    let mut open = Vec::new();
+    for writes in [false, true] {
+        for (case, links) in [("removed", 0), ("linked-before", 1), ("linked-after", 2), ("renamed", 1)] {
+            let name = format!("{case}-{writes}");
+            let elsewhere = other.path().join(&name);
+            let link = |n| fs::hard_link(&elsewhere, elsewhere.with_extension(n)).unwrap();
+            fs::write(&elsewhere, "contents").unwrap();
+            if case == "linked-before" {
+                link("2");
+            }
+            open.push((
+                File::options().read(true).write(writes).open(one.path().join(&name)).unwrap(),
+                links,
+                name,
+            ));
+            if case == "linked-after" {
+                ["2", "3"].into_iter().for_each(link);
+            }
+            if case == "renamed" {
+                fs::rename(&elsewhere, elsewhere.with_extension("new")).unwrap();
+            } else {
+                fs::remove_file(&elsewhere).unwrap();
+            }
+        }
+    }
+    std::thread::sleep(CACHE_EXPIRY_WAIT);
+    for (file, links, name) in open {
+        until(&name, TOO_LONG, || (file.metadata().unwrap().nlink() == links).then_some(()));
+    }
+    up.stop();
+}
+
+#[test]
+fn file_that_another_host_keeps_replacing_can_be_opened_for_writing() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let [one, other] = two_mounts(up.address(), folder.path(), &[]);
+    let save = || {
+        fs::write(other.path().join("new"), "contents").unwrap();
+        fs::rename(other.path().join("new"), other.path().join("f")).unwrap();
+    };
+    save();
+    std::thread::scope(|scope| {
+        let append = || {
+            for _ in 0..30 {
+                let mut file = File::options().append(true).create(true).open(one.path().join("f")).unwrap();
+                // Writing and closing fail if the file is replaced in the meantime.
+                let _ = file.write_all(b"more");
+            }
+        };
+        let writers = [scope.spawn(append), scope.spawn(append)];
+        while !writers.iter().all(std::thread::ScopedJoinHandle::is_finished) {
+            save();
+        }
+    });
     up.stop();
 }
 

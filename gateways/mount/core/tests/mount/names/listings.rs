@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use eggs_mount_core::request::{New, Wanted};
-use eggs_mount_core::{HandleId, NodeId, Reply, Request};
+use eggs_mount_core::{Errno, HandleId, NodeId, Reply, Request};
 use eggs_proto::{Device, InodeId, InodeType, SpecialFile};
+use proptest::prelude::*;
 
 use super::world::{BELIEVED, World, place};
 
@@ -31,6 +32,102 @@ fn all(world: &mut World, handle: HandleId, plus: bool) -> Vec<(String, NodeId)>
         }
         all.extend(names);
         offset = next;
+    }
+}
+
+/// Returns the names of one reply, each with the offset after it.
+fn read(world: &mut World, handle: HandleId, offset: u64, plus: bool) -> Result<Vec<(String, u64)>, Errno> {
+    let wanted = Wanted { offset, room: ROOM, plus };
+    let Reply::Names(names) = world.ask(Request::List { handle, wanted })? else { panic!() };
+    Ok(names.iter().map(|named| (String::from_utf8(named.name.to_vec()).unwrap(), named.offset)).collect())
+}
+
+fn open(world: &mut World) -> HandleId {
+    let Ok(Reply::Opened(opened)) = world.ask(Request::OpenDirectory { node: ROOT }) else { panic!() };
+    opened.handle
+}
+
+/// Reads one reply as an NFS server does, through a handle that is opened only for that.
+fn read_once(world: &mut World, cookie: u64) -> Result<Vec<(String, u64)>, Errno> {
+    let handle = open(world);
+    let names = read(world, handle, cookie, false);
+    world.close(handle);
+    names
+}
+
+fn exported(files: usize) -> World {
+    let mut world = World::new();
+    world.names.export(1);
+    for n in 0..files {
+        world.cluster.put(InodeId::ROOT, &format!("{n:04}"), InodeType::File);
+    }
+    world
+}
+
+proptest! {
+    /// MT-25. Each step resumes at any earlier offset, after another host has removed or created a name.
+    #[test]
+    fn listing_resumes_after_the_name_of_any_earlier_offset(
+        is_exported: bool,
+        steps in prop::collection::vec(any::<(u8, u8, bool, bool)>(), 1..60),
+    ) {
+        let mut world = if is_exported { exported(0) } else { World::new() };
+        world.cluster.page = 7;
+        let mut lasting: BTreeSet<String> = (0..40).map(|n| format!("{:04}", 2 * n)).collect();
+        for name in &lasting {
+            world.cluster.put(InodeId::ROOT, name, InodeType::File);
+        }
+        let mut handle = open(&mut world);
+        let mut offsets = vec![(String::new(), 0)];
+        for (back, changed, plus, is_late) in steps {
+            let changed = format!("{:04}", changed % 80);
+            lasting.remove(&changed);
+            if world.cluster.names.remove(&place(InodeId::ROOT, &changed)).is_none() {
+                world.cluster.put(InodeId::ROOT, &changed, InodeType::File);
+            }
+            if is_late {
+                world.now += BELIEVED;
+            }
+            if is_late && is_exported {
+                world.close(handle);
+                handle = open(&mut world);
+            }
+            let back = if back % 2 == 0 { 0 } else { usize::from(back) % offsets.len() };
+            let (after, offset) = offsets[offsets.len() - 1 - back].clone();
+            let mut listed = read(&mut world, handle, offset, plus).unwrap();
+            let has_ended = listed.is_empty();
+            listed.retain(|(name, _)| !name.starts_with('.'));
+            let names: Vec<&String> = listed.iter().map(|(name, _)| name).collect();
+            prop_assert!([&after].into_iter().chain(names.iter().copied()).is_sorted_by(|a, b| a < b));
+            let is_due = |name: &&String| **name > after && (has_ended || names.last() >= Some(name));
+            prop_assert!(lasting.iter().filter(is_due).all(|name| names.contains(&name)), "{after}: {names:?}");
+            offsets.extend(listed);
+        }
+    }
+}
+
+#[test]
+fn exported_listing_needs_one_call_for_each_page() {
+    let mut world = exported(300);
+    let mut names = read_once(&mut world, 0).unwrap();
+    while let Some(&(_, cookie)) = names.last() {
+        world.calls = 0;
+        names = read_once(&mut world, cookie).unwrap();
+        assert_eq!(world.calls, 1);
+    }
+}
+
+#[test]
+fn cookie_of_another_process_is_searched_for_and_an_unknown_one_is_refused() {
+    let mut former = exported(20);
+    let names = read_once(&mut former, 0).unwrap();
+    let (_, cookie) = *names.last().unwrap();
+    let names = read_once(&mut former, cookie).unwrap();
+    let mut world = exported(20);
+    assert_eq!(read_once(&mut world, names[1].1).unwrap()[0], names[2]);
+    world.cluster.names.remove(&place(InodeId::ROOT, &names[0].0));
+    for unknown in [names[0].1, cookie ^ 1, 7] {
+        assert_eq!(read_once(&mut world, unknown), Err(Errno::STALE));
     }
 }
 
@@ -70,7 +167,7 @@ fn a_directory_can_be_emptied_while_it_is_read() {
         let (mut world, handle) = world(100);
         let mut offset = 0;
         loop {
-            let (names, next) = world.list(handle, offset, ROOM, true);
+            let names = read(&mut world, handle, offset, true).unwrap();
             if names.is_empty() {
                 break;
             }
@@ -80,7 +177,7 @@ fn a_directory_can_be_emptied_while_it_is_read() {
                 let remove = Request::Remove { parent: ROOT, name: name.clone().into(), is_directory: false };
                 assert_eq!(world.ask(remove), Ok(Reply::Done), "{name}");
             }
-            offset = next - (names.len() - taken) as u64;
+            offset = names[taken - 1].1;
             if slow {
                 world.now += BELIEVED;
             }
