@@ -10,6 +10,7 @@ pub(crate) mod deadlines;
 mod error_log;
 pub(crate) mod exported;
 mod inherited;
+mod reopened;
 mod syncing;
 mod waiting;
 

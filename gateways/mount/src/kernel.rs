@@ -10,6 +10,7 @@ mod locks;
 pub(crate) mod notices;
 mod reply;
 mod session;
+mod sync_listener;
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
@@ -44,12 +45,14 @@ use crate::backend::errors::MountCallError;
 use crate::backend::revoked::HistoryReader;
 use crate::dispatch::RunningMount;
 use crate::eager;
+use crate::process::remount::READ_ONLY;
 
-pub(crate) use connection::FuseConnection;
+pub(crate) use connection::{FuseConnection, KeptSlots};
 pub(crate) use gate::RequestReaderGate;
 pub(crate) use init::terms;
 pub(crate) use reply::Responder;
 pub(crate) use session::{Notifier, Session, mount_device};
+pub(crate) use sync_listener::SyncListener;
 
 const PERMISSIONS: u32 = 0o7777;
 /// Reads and writes longer than this are handed to the runtime, because copying their data on the
@@ -167,12 +170,11 @@ impl Kernel {
     }
 
     fn ask_file(&self, (ino, fh): (INodeNo, FileHandle), request: FileRequest, responder: Responder) {
-        if self.incarnation.is_after(handle(fh)) {
-            // The handle belongs to an earlier mount process. Data written through it is lost, and the
-            // version that it read is unknown.
-            return responder.send(Err(Errno::IO));
-        }
         let _span = responder.span.clone().entered();
+        if self.incarnation.is_after(handle(fh)) {
+            self.mount.ask_inherited_file((node(ino), handle(fh)), request, responder);
+            return self.pass_gate();
+        }
         let bytes = match &request {
             FileRequest::Read { length, .. } => *length as usize,
             FileRequest::Write { data, .. } => data.len(),
@@ -464,7 +466,7 @@ impl Filesystem for Kernel {
     ) {
         let responder = FuseReplySlot::Done(reply).of("flush", header);
         if self.incarnation.is_after(handle(fh)) {
-            return responder.send(Err(Errno::IO));
+            return self.ask_file((ino, fh), FileRequest::Flush, responder);
         }
         let _span = responder.span.clone().entered();
         let owner = eggs_mount_core::locks::LockOwner(owner.0);
@@ -530,6 +532,9 @@ impl Filesystem for Kernel {
         reply: ReplyEmpty,
     ) {
         self.mount.release_locks(node(ino), handle(fh));
+        if let Some(export) = &self.mount.export {
+            self.mount.release_exported(export, handle(fh), self.incarnation.is_after(handle(fh)));
+        }
         self.ask(Request::Close { handle: handle(fh) }, FuseReplySlot::Done(reply).of("release", header));
     }
 
@@ -585,6 +590,10 @@ impl Filesystem for Kernel {
         eager::scope(|| self.mount.ask_sync(node(ino), FuseReplySlot::Done(reply).of("fsyncdir", header)));
     }
 
+    fn syncfs(&self, header: &fuser::Request, _: INodeNo, reply: ReplyEmpty) {
+        self.mount.ask_sync_all(FuseReplySlot::Done(reply).of("syncfs", header));
+    }
+
     fn statfs(&self, header: &fuser::Request, ino: INodeNo, reply: ReplyStatfs) {
         let responder = FuseReplySlot::Space(reply).of("statfs", header);
         responder.span.clone().in_scope(|| self.mount.ask_space(node(ino), responder));
@@ -625,6 +634,9 @@ impl Filesystem for Kernel {
         if name == gate::WAKE {
             reply.error(fuser::Errno::from_i32(libc::ENODATA));
             return self.pass_gate();
+        }
+        if name == READ_ONLY && self.mount.names().is_read_only() {
+            return if size == 0 { reply.size(0) } else { reply.data(&[]) };
         }
         let request = Request::Xattr { node: node(ino), name: bytes(name), room: size };
         let responder = FuseReplySlot::Xattr(reply).of("getxattr", header);

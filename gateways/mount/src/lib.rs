@@ -46,6 +46,8 @@
 //!   (`backend::revoked`).
 //! - **MT-24** In an exported mount, a file handle either opens the newest version of its own file below the
 //!   root, or is stale (`dispatch::exported`).
+//! - **MT-26** In an exported mount, a file that was open in an earlier mount process keeps working, unless it
+//!   has lost a change or a lock with that process (`resumable`).
 //!
 //! Items added to this crate after 0.3.0 are internal, unless `client/api.txt` lists them.
 
@@ -60,6 +62,7 @@ mod locks;
 mod options;
 mod process;
 mod read;
+mod resumable;
 mod write;
 
 #[doc(hidden)]

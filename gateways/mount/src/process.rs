@@ -36,7 +36,7 @@ use crate::dispatch::RunningMount;
 use crate::dispatch::deadlines::{enforce_deadlines, report_alive};
 use crate::dispatch::exported::NfsExport;
 use crate::handle_locations::HandleLocationStore;
-use crate::kernel::{FuseConnection, RequestReaderGate, Session};
+use crate::kernel::{FuseConnection, RequestReaderGate, Session, SyncListener};
 use crate::options::{MoreOptions, Options};
 use crate::process::heartbeat::{first_report, heartbeat};
 use crate::process::mountpoint::{is_left_behind, prepare_stage};
@@ -124,6 +124,7 @@ pub fn serve_at<'a>(
         let Some(session) = session else { return Ok(()) };
         let connection = Arc::clone(&session.connection);
         mount.notices.begin(&session);
+        let sync_listener = listen_for_sync(&mount, &connection).await;
         let watching = AbortOnDropHandle::new(tokio::spawn(enforce_deadlines(Arc::downgrade(&mount))));
         let reporting = report_alive(Arc::clone(&mount), Arc::clone(&connection), manager);
         let _reporting = AbortOnDropHandle::new(tokio::spawn(reporting));
@@ -151,6 +152,7 @@ pub fn serve_at<'a>(
         let lost = end(&mount, options.grace).await;
         let ended = if lost.is_empty() { Ok(()) } else { Err(ServeError::Lost(named(&lost))) };
         mount.note_state(&ended.as_ref().err().map_or_else(|| STORED.to_owned(), ToString::to_string));
+        let _ = tokio::task::spawn_blocking(|| drop(sync_listener)).await;
         let has_ended = session.ended.is_cancelled();
         let place = mountpoint.to_owned();
         if let Err(error) = blocking(move || session.join()).await {
@@ -164,6 +166,16 @@ pub fn serve_at<'a>(
             ended
         }
     })
+}
+
+/// Makes sync(2) wait for a writable mount, if the kernel needs help with that and allows it.
+async fn listen_for_sync(mount: &Arc<RunningMount>, connection: &FuseConnection) -> Option<SyncListener> {
+    if mount.names().is_read_only() || !connection.offer.syncs_only_block_devices() {
+        return None;
+    }
+    let mount = Arc::clone(mount);
+    let started = blocking(move || SyncListener::start(mount)).await;
+    started.inspect_err(|error| tracing::debug!(%error, "plain `sync` will not wait for this mount")).ok()
 }
 
 /// Answers each `eggsctl umount` that has left copies of the mount behind, so that this process keeps
@@ -399,7 +411,7 @@ async fn detach(mount: &RunningMount, mountpoint: &Path, session: &Session, grac
 async fn leave(mount: &RunningMount, mountpoint: &Path, session: &Session, grace: Duration) {
     mount.gate.close_when_unused();
     let unused = until(|| mount.gate.is_closed() || mount.is_unused());
-    if tokio::time::timeout(HANDOVER_STEP_TIMEOUT, unused).await.is_err() {
+    if tokio::time::timeout(HANDOVER_STEP_TIMEOUT, unused).await.is_err() && mount.export.is_none() {
         tracing::warn!("programs still use the mount; their open files will fail");
     }
     mount.gate.close();
@@ -408,6 +420,7 @@ async fn leave(mount: &RunningMount, mountpoint: &Path, session: &Session, grace
         let _ = tokio::time::timeout(HANDOVER_STEP_TIMEOUT, until(|| mount.gate.has_stopped_all())).await;
     }
     while_rising(&mount.writable.shared.moved, grace, until(|| mount.waiting.len() == 0)).await;
+    mount.sync_for_next_process().await;
 }
 
 #[cfg(test)]

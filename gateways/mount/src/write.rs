@@ -146,6 +146,7 @@ impl RunningMount {
         file.open(handle, opener, by_name).await?;
         if how.empty && !is_new {
             file.resize(handle, 0).await?;
+            self.note_unsynced(asked.node, handle)?;
         }
         if how.removes_setid { self.remove_setid(asked.node, &file).await } else { Ok(()) }
     }
@@ -161,7 +162,8 @@ impl RunningMount {
         file.set_attributes(SetAttributes { changes, ..SetAttributes::default() }).await
     }
 
-    /// Implements truncate(2). The change is published immediately, because no close will follow.
+    /// Implements truncate(2). The change is published immediately, because no close will follow. The exception
+    /// is how overlayfs passes on `O_TRUNC`: as an open, followed by a truncation by path.
     pub async fn truncate(
         self: &Arc<Self>,
         asked: &Writable,
@@ -169,6 +171,12 @@ impl RunningMount {
         (size, thread): (u64, u32),
     ) -> Result<(), Errno> {
         let file = self.writable_file(asked, handle)?;
+        let is_emptied = size == 0 && self.export.is_none();
+        let just_opened = if is_emptied { file.just_opened_by(thread).await? } else { None };
+        if let Some((opened, opener)) = just_opened {
+            file.open(opened, Opener { empties: true, ..opener }, asked.place.is_some()).await?;
+            return file.resize(opened, 0).await;
+        }
         let opener = Opener { thread, writes: true, ..Opener::default() };
         file.open(handle, opener, asked.place.is_some()).await?;
         file.resize(handle, size).await?;

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use eggs_client::internal::Internal;
 use eggs_client::{ClientError, Headroom};
 use eggs_mount_core::{Errno, Event, FileRequest, HandleId, NodeId, Reply, Request, RequestId};
+use futures_util::TryFutureExt as _;
 
 use crate::backend::errors::needs_logging;
 use crate::dispatch::{RunningMount, WRITE_TIMEOUT};
@@ -72,18 +73,22 @@ impl RunningMount {
                         if removes_setid {
                             mount.remove_setid(node, &file).await?;
                         }
-                        file.write(handle, offset, data, kind).await
+                        file.write(handle, offset, data, kind).await?;
+                        mount.note_unsynced(node, handle)
                     };
                     written.await.map(|()| Reply::Written(length))
                 }
-                FileRequest::Resize { size, changes } => match file.resize(handle, size).await {
-                    // The kernel wants the attributes that the file has now.
-                    Ok(()) => {
-                        return mount
-                            .report(Event::Asked { id, request: Request::SetAttributes { node, changes } });
+                FileRequest::Resize { size, changes } => {
+                    match file.resize(handle, size).and_then(|()| mount.sync_if_exported(&file, handle)).await
+                    {
+                        // The kernel wants the attributes that the file has now.
+                        Ok(()) => {
+                            let request = Request::SetAttributes { node, changes };
+                            return mount.report(Event::Asked { id, request });
+                        }
+                        Err(errno) => Err(errno),
                     }
-                    Err(errno) => Err(errno),
-                },
+                }
                 FileRequest::Allocate { offset, length, mode }
                     if mode & libc::FALLOC_FL_PUNCH_HOLE == 0
                         && !Box::pin(mount.may_fit(node, offset, length)).await =>
@@ -91,17 +96,18 @@ impl RunningMount {
                     Err(Errno::NOSPC)
                 }
                 FileRequest::Allocate { offset, length, mode } => {
-                    file.allocate(handle, offset, length, mode).await.map(|()| Reply::Done)
+                    let allocated = file.allocate(handle, offset, length, mode);
+                    allocated.and_then(|()| mount.sync_if_exported(&file, handle)).await.map(|()| Reply::Done)
                 }
                 FileRequest::Copy { from, at, offset, length } => {
                     let from = (from, at..at.saturating_add(length.into()));
-                    mount.copy(from, (node, handle), offset).await.map(|copied| Reply::Written(copied as u32))
+                    let copied = mount.copy(from, (node, handle), offset).await;
+                    copied.and_then(|bytes| {
+                        mount.note_unsynced(node, handle).map(|()| Reply::Written(bytes as u32))
+                    })
                 }
                 FileRequest::Flush => file.close(handle, caller).await.map(|()| Reply::Done),
-                FileRequest::Sync => match file.sync().await {
-                    Ok(()) => mount.sync_file().await.map(|()| Reply::Done),
-                    Err(errno) => Err(errno),
-                },
+                FileRequest::Sync => mount.sync_handle(&file, handle).await.map(|()| Reply::Done),
                 FileRequest::Seek { offset, to_data } => {
                     // Written data may have holes, but they are not reported until the file is published.
                     let size = mount.names().size(node);

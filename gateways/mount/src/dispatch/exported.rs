@@ -15,8 +15,10 @@ use parking_lot::Mutex;
 use crate::backend::errors::errno;
 use crate::backend::{found, is_out_of_reach};
 use crate::dispatch::RunningMount;
+use crate::dispatch::reopened::ReopenedFiles;
 use crate::handle_locations::HandleLocationStore;
 use crate::kernel::Responder;
+use crate::resumable::ResumableHandles;
 
 /// Maximum number of cached directories. At the limit, all are dropped.
 const DIRECTORIES_MAX: usize = 16_384;
@@ -24,13 +26,20 @@ const DIRECTORIES_MAX: usize = 16_384;
 #[derive(Debug)]
 pub(crate) struct NfsExport {
     pub observations: HandleLocationStore,
+    pub resumable: ResumableHandles,
+    pub(super) reopened: ReopenedFiles,
     /// When directories were last seen below the root.
     inside: Mutex<BTreeMap<InodeId, Instant>>,
 }
 
 impl NfsExport {
     pub fn new(observations: HandleLocationStore) -> NfsExport {
-        NfsExport { observations, inside: Mutex::default() }
+        NfsExport {
+            observations,
+            resumable: ResumableHandles::default(),
+            reopened: ReopenedFiles::default(),
+            inside: Mutex::default(),
+        }
     }
 
     /// Returns whether a directory is below the mount's root. The hidden directory of a hard-linked file

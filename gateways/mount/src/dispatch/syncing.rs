@@ -1,5 +1,5 @@
-//! Implements `fsync` with `--durable fsync`, and reports queued changes that the cluster has refused to
-//! programs and users.
+//! Implements `sync`, and `fsync` with `--durable fsync`. Reports queued changes that the cluster has refused
+//! to programs and users.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,6 +7,7 @@ use std::time::Duration;
 use eggs_client::{Durable, LateFailure};
 use eggs_mount_core::request::NameInDir;
 use eggs_mount_core::{Errno, NodeId, Reply};
+use futures_util::future::join_all;
 
 use crate::backend::errors::errno;
 use crate::dispatch::{RunningMount, WRITE_TIMEOUT};
@@ -51,6 +52,33 @@ impl RunningMount {
         let id = self.wait(responder, ("fsync", node), WRITE_TIMEOUT);
         let mount = Arc::clone(self);
         self.spawn(async move { mount.respond(id, mount.sync_queues().await.map(|()| Reply::Done)) });
+    }
+
+    /// Handles sync(2) and syncfs(2).
+    pub fn ask_sync_all(self: &Arc<Self>, responder: Responder) {
+        let id = self.wait(responder, ("sync", NodeId::ROOT), WRITE_TIMEOUT);
+        let mount = Arc::clone(self);
+        self.spawn(async move { mount.respond(id, mount.sync_all().await.map(|()| Reply::Done)) });
+    }
+
+    /// Publishes the files that are open for writing, and waits until all changes acknowledged so far are
+    /// durable. A refused change stays pending for the next fsync, because sync(2) cannot report it.
+    async fn sync_all(&self) -> Result<(), Errno> {
+        let published =
+            join_all(self.writable.nodes().into_iter().map(|node| self.publish_for_sync(node))).await;
+        self.cluster.client.sync().await.map_err(|error| errno(&error))?;
+        self.note_late_failures();
+        published.into_iter().collect::<Result<(), Errno>>()?;
+        self.late.lock().unreported.map_or(Ok(()), Err)
+    }
+
+    async fn publish_for_sync(&self, node: NodeId) -> Result<(), Errno> {
+        let Some(file) = self.writable.get(node) else { return Ok(()) };
+        // Any program on the host may call sync(2), so the call does not mean that a file is complete.
+        if self.more.whole_files && file.is_being_written().await? {
+            return Ok(());
+        }
+        file.hand_over().await.inspect_err(|&errno| self.log_error("sync", node, errno))
     }
 
     pub fn note_late_failures(&self) {

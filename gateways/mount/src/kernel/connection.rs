@@ -34,7 +34,7 @@ const REFUSED_MAX: usize = 1 << 16;
 pub(crate) struct FuseConnection {
     device: File,
     /// An in-memory file with `INCARNATION MINOR FLAGS NUMBER TERMS`, as described by the other fields. Only
-    /// the first word ever changes.
+    /// the first word ever changes. In an exported mount, zeros and the [`KeptSlots`] follow.
     notes: File,
     /// The sequence number (incarnation) of the last mount process that has answered requests on this
     /// connection.
@@ -45,6 +45,27 @@ pub(crate) struct FuseConnection {
     /// A description of what was mounted and with which options. A process whose own description differs
     /// cannot take over the connection.
     pub terms: String,
+}
+
+/// An array of numbers that outlives a mount process together with its connection. The array is in memory, so
+/// accessing it never blocks (MT-7).
+#[derive(Debug)]
+pub(crate) struct KeptSlots(File);
+
+impl KeptSlots {
+    pub fn read(&self) -> io::Result<Vec<u64>> {
+        let mut bytes = vec![0; self.0.metadata()?.len().saturating_sub(KeptSlots::offset(0)) as usize];
+        self.0.read_exact_at(&mut bytes, KeptSlots::offset(0))?;
+        Ok(bytes.as_chunks().0.iter().copied().map(u64::from_le_bytes).collect())
+    }
+
+    pub fn write(&self, slot: usize, value: u64) -> io::Result<()> {
+        self.0.write_all_at(&value.to_le_bytes(), KeptSlots::offset(slot))
+    }
+
+    fn offset(slot: usize) -> u64 {
+        (NOTES_BYTES_MAX + slot * size_of::<u64>()) as u64
+    }
 }
 
 impl FuseConnection {
@@ -71,7 +92,7 @@ impl FuseConnection {
         let notes = others.pop()?;
         let mut text = vec![0; NOTES_BYTES_MAX];
         let length = notes.read_at(&mut text, 0).ok()?;
-        let mut words = std::str::from_utf8(&text[..length]).ok()?.splitn(5, ' ');
+        let mut words = std::str::from_utf8(&text[..length]).ok()?.trim_end_matches('\0').splitn(5, ' ');
         let incarnation = Incarnation(words.next()?.parse().ok()?);
         let offer = Offer { minor: words.next()?.parse().ok()?, flags: words.next()?.parse().ok()? };
         let number = words.next()?.to_owned();
@@ -89,6 +110,10 @@ impl FuseConnection {
     pub fn begin_incarnation(&mut self, incarnation: Incarnation) -> io::Result<()> {
         self.incarnation = incarnation;
         self.notes.write_all_at(format!("{:05}", incarnation.0).as_bytes(), 0)
+    }
+
+    pub(super) fn kept_slots(&self) -> io::Result<KeptSlots> {
+        self.notes.try_clone().map(KeptSlots)
     }
 
     /// Returns false if the connection's last mount is gone, or if the connection was aborted.

@@ -40,6 +40,12 @@ impl Kernel {
             libc::F_UNLCK if action != Action::Test => (Action::Unlock, Mode::Shared),
             _ => return responder.send(Err(Errno::INVAL)),
         };
+        if matches!(action, Action::Try | Action::Wait)
+            && let Some(export) = &self.mount.export
+            && let Err(errno) = export.resumable.note_lock(handle(fh))
+        {
+            return responder.send(Err(errno));
+        }
         let (kind, range) = match bytes {
             Some((first, last)) => (LockKind::Fcntl, Range { first, last, mode }),
             None => (LockKind::Flock, Range::whole(mode)),

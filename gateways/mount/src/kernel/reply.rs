@@ -19,6 +19,7 @@ use fuser::{
     ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, StatxAttr,
 };
 use metrics::{counter, histogram};
+use tokio::sync::oneshot;
 use tracing::Span;
 
 use crate::locks::Closing;
@@ -47,6 +48,17 @@ pub(crate) struct Responder {
 }
 
 impl Responder {
+    /// Creates the responder for a request that the mount makes on the kernel's behalf, and the receiver of
+    /// its answer.
+    pub fn internal(op: &'static str, caller: u32) -> (Responder, oneshot::Receiver<Result<Reply, Errno>>) {
+        let (sender, answer) = oneshot::channel();
+        let slot = FuseReplySlot::Internal(sender);
+        (
+            Responder { slot, op, caller, received_at: Instant::now(), closing: None, span: Span::current() },
+            answer,
+        )
+    }
+
     /// Answers the request.
     pub fn send(self, mut reply: Result<Reply, Errno>) {
         // Report a timed-out `stat` as EIO. The kubelet calls `stat` before it unmounts a `subPath`, and
@@ -113,6 +125,8 @@ pub(super) enum FuseReplySlot {
     NamesPlus(ReplyDirectoryPlus),
     Space(ReplyStatfs),
     Xattr(ReplyXattr),
+    /// The reply goes to a task of the mount ([`Responder::internal`]).
+    Internal(oneshot::Sender<Result<Reply, Errno>>),
 }
 
 impl FuseReplySlot {
@@ -125,6 +139,7 @@ impl FuseReplySlot {
     fn send(self, reply: Result<Reply, Errno>) {
         match (self, reply) {
             (slot, Err(errno)) => slot.refuse(errno),
+            (FuseReplySlot::Internal(to), reply) => drop(to.send(reply)),
             (FuseReplySlot::Entry(to), Ok(Reply::Entry(entry))) => {
                 let Entry { shown, believed } = entry;
                 to.entry_with_ttls(&shown.believed, &believed, &attributes(&shown), generation(&shown));
@@ -199,9 +214,10 @@ impl FuseReplySlot {
         }
     }
 
-    fn refuse(self, errno: Errno) {
-        let errno = fuser::Errno::from_i32(errno.0);
+    fn refuse(self, refusal: Errno) {
+        let errno = fuser::Errno::from_i32(refusal.0);
         match self {
+            FuseReplySlot::Internal(to) => drop(to.send(Err(refusal))),
             FuseReplySlot::Entry(to) => to.error(errno),
             FuseReplySlot::Attributes(to) => to.error(errno),
             FuseReplySlot::Statx(to) => to.error(errno),

@@ -49,12 +49,12 @@ impl Session {
     /// # Errors
     /// Returns the error from mount(2) or `fusermount3`.
     pub fn begin(
-        mount: Arc<RunningMount>,
+        mount: &Arc<RunningMount>,
         mountpoint: &Path,
         terms: &str,
         options: &Options,
     ) -> io::Result<(Session, bool)> {
-        let kernel = Kernel::new(mount, Incarnation::default());
+        let kernel = Kernel::new(Arc::clone(mount), Incarnation::default());
         let ended = kernel.ended.clone();
         let offer = Arc::clone(&kernel.offer);
         let more = kernel.mount.more;
@@ -79,7 +79,7 @@ impl Session {
         if !can_be_kept {
             tracing::info!("with this kernel, bind mounts will not outlive this process");
         }
-        Ok((Session::run(session, connection, ended)?, can_be_kept))
+        Ok((Session::run(mount, session, connection, ended)?, can_be_kept))
     }
 
     /// Takes over a connection that an earlier mount process has made, and starts answering its requests.
@@ -87,11 +87,11 @@ impl Session {
     /// # Errors
     /// Fails if the device cannot be cloned.
     pub fn resume(
-        mount: Arc<RunningMount>,
+        mount: &Arc<RunningMount>,
         connection: FuseConnection,
         options: &Options,
     ) -> io::Result<Session> {
-        let kernel = Kernel::new(mount, connection.incarnation);
+        let kernel = Kernel::new(Arc::clone(mount), connection.incarnation);
         let ended = kernel.ended.clone();
         let config = config(options, kernel.mount.more);
         // `fuser` always starts with a handshake, which the kernel does not repeat. Replay it through a
@@ -100,14 +100,18 @@ impl Session {
         repeater.send(&connection.offer.request())?;
         let session = fuser::Session::from_fd(kernel, socket.into(), config.acl, config)?;
         read_from_clone(&session, &connection)?;
-        Session::run(session, connection, ended)
+        Session::run(mount, session, connection, ended)
     }
 
     fn run(
+        mount: &RunningMount,
         session: fuser::Session<Kernel>,
         connection: FuseConnection,
         ended: CancellationToken,
     ) -> io::Result<Session> {
+        if let Some(export) = &mount.export {
+            export.resumable.begin(connection.kept_slots()?, connection.incarnation)?;
+        }
         let channel = session.as_fd().as_raw_fd();
         let connection = Arc::new(connection);
         Ok(Session { session: ManuallyDrop::new(session.spawn()?), ended, connection, channel })

@@ -137,7 +137,7 @@ impl PendingMount {
             Some((mut connection, incarnation)) => {
                 connection.begin_incarnation(incarnation)?;
                 mount.names().begin_incarnation(incarnation);
-                Session::resume(Arc::clone(mount), connection, options)?
+                Session::resume(mount, connection, options)?
             }
             None => self.mount(mount, &terms, options, was_mounted)?,
         };
@@ -192,7 +192,7 @@ impl PendingMount {
             clear(&self.mountpoint, was_mounted).map_err(io::Error::other)?;
         }
         let (session, can_be_kept) =
-            Session::begin(Arc::clone(mount), &self.mountpoint, terms, options).map_err(explained)?;
+            Session::begin(mount, &self.mountpoint, terms, options).map_err(explained)?;
         self.record = record(&self.mountpoint, &session.connection);
         if can_be_kept {
             self.manager.tell(KEEP, &session.connection.descriptors());

@@ -14,11 +14,15 @@ const WORDS: [(&str, &str, MountFlags); 4] = [
     ("nodev", "allow_dev", MountFlags::NODEV),
 ];
 
+/// An empty extended attribute that exists only in a mount whose process refuses all changes.
+pub(crate) const READ_ONLY: &str = "system.eggs.read_only";
+
 /// Applies `ro`, `noexec`, `nosuid`, `nodev` and their opposites. Other options are ignored, since mount(8)
-/// repeats all of the mount's existing options. A mount that was started read-only still refuses changes.
+/// repeats all of the mount's existing options.
 ///
 /// # Errors
-/// Fails if no cluster is mounted there, or if the kernel refuses.
+/// Fails if no cluster is mounted there, if the kernel refuses, or if `rw` is requested for a mount that was
+/// started read-only.
 pub fn remount(mountpoint: &Path, options: &[&str]) -> io::Result<()> {
     let mountpoint = full(mountpoint)?;
     if !Mounted::at(&mountpoint)?.is_some_and(|mounted| mounted.is_ours()) {
@@ -30,6 +34,12 @@ pub fn remount(mountpoint: &Path, options: &[&str]) -> io::Result<()> {
     for (sets, clears, flag) in WORDS {
         let last = options.iter().rfind(|&&option| option == sets || option == clears);
         flags.set(flag, last.map_or(present.contains(flag), |&last| last == sets));
+    }
+    if !flags.contains(MountFlags::RDONLY)
+        && rustix::fs::getxattr(&mountpoint, READ_ONLY, &mut [0_u8; 1]).is_ok()
+    {
+        let reason = "the mount was started read-only; to write to it, unmount it and mount it again";
+        return Err(io::Error::new(io::ErrorKind::Unsupported, reason));
     }
     Ok(mount_remount(&mountpoint, flags, "")?)
 }

@@ -93,6 +93,8 @@ pub(super) enum FileCommand {
     HandOver { answer: ReplyTo<()> },
     /// Asks whether the file has a name and an unreleased write handle ([`WritableFile::is_being_written`]).
     IsBeingWritten { answer: ReplyTo<bool> },
+    /// Asks for an unused handle of a thread ([`WritableFile::just_opened_by`]).
+    JustOpenedBy { thread: u32, answer: ReplyTo<Option<(HandleId, Opener)>> },
     /// Prevents changes made under an expired lock from being published ([`WritableFile::lock_lost`]).
     LockLost { answer: ReplyTo<()> },
 }
@@ -292,6 +294,11 @@ impl WritableFile {
     /// Returns whether the file has a name and an unreleased write handle.
     pub async fn is_being_written(&self) -> Result<bool, Errno> {
         self.ask(|answer| FileCommand::IsBeingWritten { answer }).await
+    }
+
+    /// Returns a handle that a thread has opened for writing and not used yet.
+    pub async fn just_opened_by(&self, thread: u32) -> Result<Option<(HandleId, Opener)>, Errno> {
+        self.ask(|answer| FileCommand::JustOpenedBy { thread, answer }).await
     }
 
     /// Prevents the changes made so far from being published. Returns when any publication in progress has

@@ -33,6 +33,7 @@ mod samba;
 mod shared_holds;
 mod stopped;
 mod suites;
+mod syncing;
 mod writing;
 
 use std::ffi::OsStr;
@@ -136,6 +137,8 @@ fn namespace_changes_are_visible_in_mount_and_cluster() {
     fs::set_permissions(at("d/f"), Permissions::from_mode(0o640)).unwrap();
     assert_eq!(fs::metadata(at("d/f")).unwrap().mode() & 0o7777, 0o640);
     assert!(ctl.ok("stat /d/f").text().contains("mode=0640"));
+    File::open(at("d/f")).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+    assert_eq!(fs::metadata(at("d/f")).unwrap().modified().unwrap(), std::time::UNIX_EPOCH);
 
     ctl.run_with(["put", "-", "/g"], b"two").ok();
     let exists = rename(&at("d/f"), &at("g"), RenameFlags::NOREPLACE);

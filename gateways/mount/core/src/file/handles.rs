@@ -179,6 +179,15 @@ impl Handles {
         self.open.get(&id).map(|handle| handle.opener)
     }
 
+    /// Returns a handle that a thread has opened for writing, and through which nothing has happened since.
+    pub fn just_opened_by(&self, thread: u32) -> Option<(HandleId, Opener)> {
+        let is_unused =
+            |handle: &OpenHandleState| !handle.has_written && !handle.has_changes && !handle.was_closed;
+        let mut own = self.open.iter().filter(|(_, handle)| thread != 0 && handle.opener.thread == thread);
+        let (id, handle) = own.rfind(|(_, handle)| handle.opener.writes && is_unused(handle))?;
+        Some((*id, handle.opener))
+    }
+
     pub fn guard(&mut self, guard: KilledWriterGuard) {
         self.guard = self.guard.max(guard);
     }

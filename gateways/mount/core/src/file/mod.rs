@@ -237,6 +237,11 @@ impl FileCore {
         self.handles.opener(handle)
     }
 
+    /// Returns a handle that a thread has opened for writing and not used yet.
+    pub fn just_opened_by(&self, thread: u32) -> Option<(HandleId, Opener)> {
+        self.handles.just_opened_by(thread)
+    }
+
     /// Returns what must be found out about a thread that closes a descriptor.
     pub fn look(&self, handle: HandleId, thread: u32) -> Look {
         // Redirected output starts with an empty file. The program that opened the file may already have

@@ -106,6 +106,9 @@ impl WritableFileTask {
             FileCommand::IsBeingWritten { answer } => {
                 reply(answer, Ok(self.core.is_named() && self.core.has_writers()));
             }
+            FileCommand::JustOpenedBy { thread, answer } => {
+                reply(answer, Ok(self.core.just_opened_by(thread)));
+            }
             FileCommand::LockLost { answer } => {
                 self.step(Event::LockLost).await;
                 match self.publication {

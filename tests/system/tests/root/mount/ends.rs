@@ -79,6 +79,14 @@ fn mount_and_umount_find_their_helpers() {
     helper("/sbin/umount.fuse.eggsfs", &[&place]).ok();
     assert!(!is_mounted(&mountpoint));
     assert_eq!(ctl.ok("cat /d/log").text(), "started");
+
+    helper("/sbin/mount.eggsfs", &[&source, &place, "-o", &options.replacen("rw", "ro", 1)]).ok();
+    let _watchdog = Watchdog::over(&mountpoint);
+    helper("/sbin/mount.fuse.eggsfs", &[&source, &place, "-o", "ro,exec,remount"]).ok();
+    let refused = helper("/sbin/mount.fuse.eggsfs", &[&source, &place, "-o", "rw,remount"]);
+    assert!(refused.code != Some(0) && refused.stderr.contains("started read-only"), "{}", refused.stderr);
+    let table = fs::read_to_string("/proc/self/mounts").unwrap();
+    assert!(table.contains(&format!("{place} fuse.eggsfs ro,")), "{table}");
     up.stop();
 }
 

@@ -3,13 +3,17 @@
 use std::ffi::CString;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
+use std::mem::MaybeUninit;
 use std::os::fd::{AsRawFd as _, FromRawFd as _};
 use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use eggs_tests::{MountedDirectory, TOO_LONG, Up, scratch, until};
+use rustix::fs::{RawDir, SeekFrom};
+use rustix::io::Errno;
 
-use super::names;
+use super::{InBackground, names};
 
 /// A `struct file_handle`.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -50,6 +54,20 @@ impl Handle {
             // SAFETY: the descriptor is new.
             descriptor => Ok(unsafe { File::from_raw_fd(descriptor as i32) }),
         }
+    }
+
+    /// Reads a few names of a directory as ganesha does: through a new descriptor, from a cookie on. Returns
+    /// each name with its cookie.
+    fn list(self, mount: &Path, cookie: u64) -> Result<Vec<(String, u64)>, Errno> {
+        let directory = self.open(mount, libc::O_RDONLY).unwrap();
+        rustix::fs::seek(&directory, SeekFrom::Start(cookie))?;
+        let mut buffer = [MaybeUninit::uninit(); 1024];
+        let mut entries = RawDir::new(&directory, &mut buffer);
+        let mut page = Vec::new();
+        while let Some(entry) = entries.next().transpose()?.filter(|_| page.len() < 10) {
+            page.push((entry.file_name().to_str().unwrap().to_owned(), entry.next_entry_cookie()));
+        }
+        Ok(page)
     }
 
     /// Reads the file, or returns `None` if the handle is stale.
@@ -122,5 +140,63 @@ fn handles_survive_cache_drops_and_restarts_and_never_open_other_files() {
     }
     mount.stop();
     other.stop();
+    up.stop();
+}
+
+/// MT-25 and MT-26.
+#[test]
+fn listings_and_synced_files_continue_after_removals_and_restarts() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl();
+    let mount = InBackground::new(&ctl, folder.path());
+    let _watchdog = mount.mount_with("--nfs");
+    let root = &mount.mountpoint;
+    fs::create_dir(root.join("d")).unwrap();
+    let all: Vec<String> = (0..40).map(|n| format!("{n:02}")).collect();
+    all.iter().for_each(|name| fs::write(root.join("d").join(name), "").unwrap());
+    let directory = Handle::of(&root.join("d"));
+    let mut listed = directory.list(root, 0).unwrap().split_off(2);
+    let removed = listed[0].1;
+    listed.iter().for_each(|(name, _)| fs::remove_file(root.join("d").join(name)).unwrap());
+    listed.extend(directory.list(root, listed.last().unwrap().1).unwrap());
+
+    let [synced, resized, unsynced, locked] = ["synced", "resized", "unsynced", "locked"].map(|name| {
+        fs::write(root.join(name), "old").unwrap();
+        Handle::of(&root.join(name)).open(root, libc::O_RDWR).unwrap()
+    });
+    let committer = Handle::of(&root.join("synced")).open(root, libc::O_WRONLY).unwrap();
+    ctl.run_with(["put", "-", "/read"], b"contents").ok();
+    let reader = Handle::of(&root.join("read")).open(root, libc::O_RDONLY).unwrap();
+    resized.set_len(1).unwrap();
+    unsynced.write_all_at(b"lost", 0).unwrap();
+    locked.lock().unwrap();
+    for offset in [0, 1] {
+        synced.write_all_at(b"N", offset).unwrap();
+        synced.sync_all().unwrap();
+        mount.kill();
+        committer.sync_all().unwrap();
+        assert!(unsynced.sync_all().is_err() && unsynced.write_all_at(b"more", 4).is_err());
+        assert!(locked.write_all_at(b"no lock", 0).is_err());
+    }
+    // A change through a file that was opened again is lost like any other.
+    resized.write_all_at(b"lost", 1).unwrap();
+    mount.kill();
+    assert!(resized.sync_all().is_err());
+    assert_eq!(ctl.ok("cat /resized").text(), "o");
+    assert_eq!(io::read_to_string(&reader).unwrap(), "contents");
+    synced.write_all_at(b"!", 3).unwrap();
+    drop(synced);
+    assert_eq!(ctl.ok("cat /synced").text(), "NNd!");
+
+    assert_eq!(directory.list(root, removed), Err(Errno::STALE));
+    loop {
+        let page = directory.list(root, listed.last().unwrap().1).unwrap();
+        if page.is_empty() {
+            break;
+        }
+        listed.extend(page);
+    }
+    assert_eq!(listed.into_iter().map(|(name, _)| name).collect::<Vec<_>>(), all);
     up.stop();
 }

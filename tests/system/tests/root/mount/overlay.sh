@@ -63,6 +63,11 @@ describe expected > expected.txt
 overlay one merged
 change merged
 describe merged | diff expected.txt - >&2
+# A killed program does not destroy the contents that it was replacing.
+echo old > merged/rewritten
+{ bash -c 'exec > merged/rewritten; printf half; kill -9 $$' || true; } 2> /dev/null
+test "$(cat other/upper/rewritten)" = old
+rm merged/rewritten
 umount merged
 overlay other merged
 describe merged | diff expected.txt - >&2

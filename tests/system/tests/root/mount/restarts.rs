@@ -61,7 +61,7 @@ fn wait_for_end(process: i32) {
 }
 
 impl InBackground {
-    fn mount_with(&self, options: &str) -> Watchdog {
+    pub(super) fn mount_with(&self, options: &str) -> Watchdog {
         let log = &self.log;
         let mountpoint = self.mountpoint.display();
         self.ctl.ok(&format!("mount --log {log} --cache-dir {log}.cache {options} {mountpoint}"));
@@ -82,7 +82,7 @@ impl InBackground {
     }
 
     /// Kills the mount process and waits for it to exit. Does not wait for its replacement.
-    fn kill(&self) {
+    pub(super) fn kill(&self) {
         let process = self.running();
         signal(process, Signal::KILL);
         until("the end of all its threads", TOO_LONG, || status(process, "State:").is_none().then_some(()));
