@@ -7,15 +7,18 @@ use std::time::{Duration, SystemTime};
 
 use eggs_proto::Time;
 
+/// The timestamp that stands for the first instant of 1970, because 0 means "unset".
+const EPOCH: Time = Time(1);
+
 /// Converts to a file timestamp as the cluster stores it, with nanosecond precision. Times outside the years
-/// 1678 to 2261 are clamped to that range.
+/// 1678 to 2261 are clamped to that range. The first two nanoseconds of 1970 share one timestamp, which
+/// [`system_time`] converts to the first.
 pub fn file_time(time: SystemTime) -> Time {
     let nanoseconds = match time.duration_since(SystemTime::UNIX_EPOCH) {
         Ok(after) => i64::try_from(after.as_nanos()).unwrap_or(i64::MAX),
         Err(before) => i64::try_from(before.duration().as_nanos()).map_or(i64::MIN, |before| -before),
     };
-    // Avoid 0, which means "unset".
-    Time(if nanoseconds == 0 { 1 } else { nanoseconds.cast_unsigned() })
+    if nanoseconds == 0 { EPOCH } else { Time(nanoseconds.cast_unsigned()) }
 }
 
 /// Converts a file timestamp, such as [`Metadata::mtime`](crate::Metadata::mtime), to a system time. Returns
@@ -25,6 +28,7 @@ pub fn system_time(time: Time) -> Option<SystemTime> {
     let distance = Duration::from_nanos(nanoseconds.unsigned_abs());
     match nanoseconds {
         0 => None,
+        _ if time == EPOCH => Some(SystemTime::UNIX_EPOCH),
         1.. => SystemTime::UNIX_EPOCH.checked_add(distance),
         _ => SystemTime::UNIX_EPOCH.checked_sub(distance),
     }
@@ -38,9 +42,13 @@ mod tests {
     fn file_times_round_trip() {
         let epoch = SystemTime::UNIX_EPOCH;
         let long = Duration::new(1_700_000_000, 123_456_789);
-        for time in
-            [epoch + long, epoch - long, epoch + Duration::from_nanos(1), epoch - Duration::from_nanos(1)]
-        {
+        for time in [
+            epoch + long,
+            epoch - long,
+            epoch,
+            epoch + Duration::from_nanos(2),
+            epoch - Duration::from_nanos(1),
+        ] {
             assert_eq!(system_time(file_time(time)), Some(time));
         }
         assert_eq!(file_time(epoch + long), Time(1_700_000_000_123_456_789));
