@@ -105,6 +105,24 @@ pub fn access_key_id(id: &str) -> bool {
     id.len() == ACCESS_KEY_BYTES && id.starts_with(ACCESS_KEY_PREFIX) && is_base32
 }
 
+/// Maximum length of a chosen access key id, and of a chosen secret.
+pub const CHOSEN_KEY_BYTES_MAX: usize = 128;
+/// Minimum length of a chosen secret, as in MinIO.
+pub const CHOSEN_SECRET_BYTES_MIN: usize = 8;
+
+/// Returns whether an admin may choose this id for an access key. Every generated id qualifies too.
+pub fn chosen_access_key_id(id: &str) -> bool {
+    // These characters separate the parts of a signature.
+    let is_allowed = |byte: u8| byte.is_ascii_graphic() && !b"/,=:".contains(&byte);
+    (1..=CHOSEN_KEY_BYTES_MAX).contains(&id.len()) && id.bytes().all(is_allowed) && id != ANONYMOUS_HISTORY
+}
+
+/// Returns whether a user may choose this secret for an access key.
+pub fn chosen_secret(secret: &str) -> bool {
+    (CHOSEN_SECRET_BYTES_MIN..=CHOSEN_KEY_BYTES_MAX).contains(&secret.len())
+        && !secret.contains(char::is_control)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -6,7 +6,8 @@
 
 use crate::access::{Caller, Needs, Role, purpose};
 use crate::locked::{BREAKING_LOCKS, breaks_locks};
-use crate::pb::{JanitorTaskKind, crossdir_request, registry_request};
+use crate::names::ANONYMOUS;
+use crate::pb::{JanitorTaskKind, UserRole, crossdir_request, registry_request};
 
 impl crossdir_request::Op {
     pub fn needs(&self) -> Needs {
@@ -125,6 +126,7 @@ impl registry_request::Op {
     pub fn is_open_to(&self, caller: &Caller) -> bool {
         let needs = self.needs();
         self.is_delegated_to(caller)
+            || self.is_bucket_policy_of(caller)
             || !needs.secret
                 && match self {
                     Self::Map(_) | Self::Whoami(_) | Self::ListGrants(_) | Self::ReportActivity(_) => {
@@ -161,6 +163,17 @@ impl registry_request::Op {
                 }
                 _ => false,
             }
+    }
+
+    /// Returns whether an admin's access key may request this operation to apply an S3 bucket policy (RG-36).
+    fn is_bucket_policy_of(&self, caller: &Caller) -> bool {
+        let Self::SetGrant(op) = self else { return false };
+        let is_allowed = match op.role() {
+            UserRole::None => caller.has_grant(Role::Admin),
+            UserRole::Reader => caller.role_in(&[]) >= Role::Admin,
+            _ => false,
+        };
+        is_allowed && op.user == ANONYMOUS && caller.user().is_some()
     }
 
     /// Returns the operation's purpose, as worded in refusals.

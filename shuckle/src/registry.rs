@@ -266,7 +266,7 @@ impl Registry {
             Op::PassOf(op) => Answer::Pass(Box::pin(self.pass(PassCredential::OfDaemon(op))).await?),
             Op::ReadRegistry(op) => Answer::RegistryRows(self.rows(op).await?),
             Op::RenewUser(_) => self.renew_user(op, write, entry).await?,
-            Op::AddAccessKey(_) => self.with_secret(self.run(op, write, entry, limited).await?),
+            Op::AddAccessKey(op) => Box::pin(self.add_access_key(op, write, entry, limited)).await?,
             op => self.run(op, write, entry, limited).await?,
         };
         if let Some(object) = changed.filter(|_| !matches!(answer, Answer::Error(_))) {
@@ -385,12 +385,24 @@ impl Registry {
         self.as_leader(self.inner.shell.consensus.read(vec![GROUP], read)).await
     }
 
-    /// Adds the secret to the answer about a new access key.
-    fn with_secret(&self, mut answer: Answer) -> Answer {
-        if let Answer::AccessKey(pb::OpenAccessKey { key: Some(key), secret, .. }) = &mut answer {
-            *secret = eggs_shuckle_core::access_key_secret(&self.inner.secret.to_array(), &key.id);
+    /// Adds an access key. The log never sees the secret in plain text, so it is added to the answer here.
+    async fn add_access_key(
+        &self,
+        mut op: pb::AddAccessKey,
+        write: WriteId,
+        entry: Option<pb::AuditEntry>,
+        limited: Option<Caller>,
+    ) -> Result<Answer, pb::Error> {
+        let cluster_secret = self.inner.secret.to_array();
+        let secret = eggs_shuckle_core::seal_access_key(&cluster_secret, op.key.get_or_insert_default())?;
+        let asked_id = op.key.as_ref().map(|key| key.id.clone());
+        let mut answer = self.run(Op::AddAccessKey(op), write, entry, limited).await?;
+        if let Answer::AccessKey(added) = &mut answer
+            && added.key.as_ref().map(|key| &key.id) == asked_id.as_ref()
+        {
+            added.secret = secret;
         }
-        answer
+        Ok(answer)
     }
 
     /// Returns the cluster map as this leader knows it. Leadership is not confirmed, so a sleeping group

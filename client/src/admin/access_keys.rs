@@ -3,7 +3,10 @@
 use std::fmt;
 use std::sync::Arc;
 
-use eggs_proto::names::{ACCESS_KEY_BYTES, ACCESS_KEY_PREFIX, ANONYMOUS_HISTORY, access_key_id};
+use eggs_proto::names::{
+    ACCESS_KEY_BYTES, ACCESS_KEY_PREFIX, ANONYMOUS_HISTORY, CHOSEN_KEY_BYTES_MAX, CHOSEN_SECRET_BYTES_MIN,
+    chosen_access_key_id, chosen_secret,
+};
 use eggs_proto::properties::USUAL_UMASK;
 use eggs_proto::{InodeId, Time, pb};
 use eggs_wire::Trust;
@@ -44,9 +47,46 @@ pub struct NewAccessKey {
     owner: (u32, u32),
     umask: Option<u32>,
     read_only: bool,
+    id: Option<String>,
+    secret: Option<ChosenSecret>,
+}
+
+/// A secret that debug output omits.
+#[derive(Clone)]
+struct ChosenSecret(String);
+
+impl fmt::Debug for ChosenSecret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("…")
+    }
 }
 
 impl NewAccessKey {
+    /// The key's id, which needs a chosen [`secret`](Self::secret) and a cluster admin. Default: a random id.
+    pub fn id(self, id: impl Into<String>) -> Self {
+        NewAccessKey { id: Some(id.into()), ..self }
+    }
+
+    /// The key's secret, of 8 to 128 bytes. Default: a secret that the cluster generates.
+    pub fn secret(self, secret: impl Into<String>) -> Self {
+        NewAccessKey { secret: Some(ChosenSecret(secret.into())), ..self }
+    }
+
+    /// Checks the chosen id and secret, without contacting the cluster.
+    pub fn check(&self) -> Result<()> {
+        let problem = match (&self.id, &self.secret) {
+            (Some(_), None) => "a key with a chosen id needs a chosen secret too".to_owned(),
+            (Some(id), _) if !chosen_access_key_id(id) => format!(
+                "the id of a key must have 1 to {CHOSEN_KEY_BYTES_MAX} ASCII characters, without spaces or any of / , = :"
+            ),
+            (_, Some(ChosenSecret(secret))) if !chosen_secret(secret) => format!(
+                "the secret of a key must be one line of {CHOSEN_SECRET_BYTES_MIN} to {CHOSEN_KEY_BYTES_MAX} bytes"
+            ),
+            _ => return Ok(()),
+        };
+        Err(ClientError::Invalid(problem))
+    }
+
     /// The directory whose children are the buckets. Default: `/`.
     pub fn root(self, path: impl AsRef<[u8]>) -> Self {
         NewAccessKey { root: Some(path.as_ref().to_vec()), ..self }
@@ -109,11 +149,13 @@ impl Client {
     /// admins may use the calls in this group for every key, and other users for their own keys. A key that a
     /// user has created for themselves expires with that user's login.
     pub async fn add_access_key(&self, user: &str, new: &NewAccessKey) -> Result<(AccessKey, String)> {
+        new.check()?;
+        let chosen = new.secret.as_ref().map(|ChosenSecret(secret)| secret);
         let path = new.root.as_deref().unwrap_or(b"/");
         let mut id = format!("{ACCESS_KEY_PREFIX}{}", data_encoding::BASE32.encode(&random()?));
         id.truncate(ACCESS_KEY_BYTES);
         let key = pb::AccessKey {
-            id,
+            id: new.id.clone().unwrap_or(id),
             user: user.to_owned(),
             root: self.directory(path).await?.inode().0,
             root_path: stored_path(path).into(),
@@ -123,17 +165,23 @@ impl Client {
             added_at: 0,
             umask: new.umask,
             is_self_made: false,
+            chosen_secret: chosen.cloned().unwrap_or_default().into(),
         };
         let added = self.shared.ask_registry(pb::AddAccessKey { key: Some(key) }).await?;
         let key = added.key.unwrap_or_default();
-        // A registry running 0.3.0 ignores the `umask` field.
-        if key.umask != new.umask {
+        // Older registries ignore the fields that they do not know, and only admins get the id that they send.
+        let problem = if key.umask != new.umask {
+            Some("an access key cannot have a umask until all hosts are upgraded")
+        } else if chosen.is_some_and(|chosen| *chosen != added.secret) {
+            Some("an access key cannot have a chosen secret until all hosts are upgraded")
+        } else if new.id.as_ref().is_some_and(|id| *id != key.id) {
+            Some("only an admin of the cluster can choose the id of an access key")
+        } else {
+            None
+        };
+        if let Some(problem) = problem {
             self.remove_access_key(&key.id).await?;
-            return Err(ClientError::refused(
-                Refusal::Other,
-                "an access key cannot have a umask until all hosts are upgraded",
-                user,
-            ));
+            return Err(ClientError::refused(Refusal::Other, problem, user));
         }
         Ok((from_wire(key), added.secret))
     }
@@ -155,7 +203,7 @@ impl Client {
     /// id stands for unsigned requests. Returns `None` if the key does not exist.
     #[doc(hidden)]
     pub async fn open_access_key(&self, id: &str) -> Result<Option<OpenAccessKey>> {
-        if !id.is_empty() && id != ANONYMOUS_HISTORY && !access_key_id(id) {
+        if !id.is_empty() && id != ANONYMOUS_HISTORY && !chosen_access_key_id(id) {
             return Ok(None);
         }
         let open = if_found(self.shared.get_access_key(id, self.options().timeout).await)?;

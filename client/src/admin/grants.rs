@@ -5,7 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use eggs_proto::limits::{GRANT_PATH_BYTES_MAX, LEVEL_AREAS};
-use eggs_proto::names::GROUP_PREFIX;
+use eggs_proto::names::{ANONYMOUS, GROUP_PREFIX};
 use eggs_proto::{InodeId, pb};
 use tokio::time::timeout;
 
@@ -36,6 +36,9 @@ pub struct Grant {
     /// A human-readable description of the files that share contents with files outside the directory, and
     /// that the janitor could not rewrite.
     pub unchecked_files: Option<String>,
+    /// Whether S3 gateways serve the objects without listing them. Only a bucket policy creates such a grant,
+    /// and only for the user `anonymous`.
+    pub is_unlisted: bool,
 }
 
 impl Grant {
@@ -79,6 +82,26 @@ impl Client {
         self.set_grant(user, directory, path, role.to_wire()).await?;
         let grant = self.direct_grants(user).await?.into_iter().find(|grant| grant.directory == directory);
         grant.ok_or_else(|| ClientError::not_found(format_args!("the grant of {user}")))
+    }
+
+    /// Lets unsigned S3 requests read in a directory, on behalf of an admin's access key. The registry looks
+    /// up the directory's path.
+    #[doc(hidden)]
+    pub async fn grant_public_reads(&self, directory: InodeId, is_unlisted: bool) -> Result<()> {
+        let set = pb::SetGrant {
+            user: ANONYMOUS.to_owned(),
+            directory: directory.0,
+            role: pb::UserRole::Reader.into(),
+            is_unlisted,
+            ..Default::default()
+        };
+        self.shared.ask_registry(set).await.map(drop)
+    }
+
+    /// Revokes the grant of unsigned S3 requests on a directory, on behalf of an admin's access key.
+    #[doc(hidden)]
+    pub async fn revoke_public_access(&self, directory: InodeId) -> Result<()> {
+        self.set_grant(ANONYMOUS, directory, Vec::new(), pb::UserRole::None.into()).await
     }
 
     /// Revokes the grant on the directory that is currently at `path`. This takes effect within seconds, even
@@ -205,7 +228,13 @@ impl Client {
     }
 
     async fn set_grant(&self, user: &str, directory: InodeId, path: Vec<u8>, role: i32) -> Result<()> {
-        let set = pb::SetGrant { user: user.to_owned(), directory: directory.0, path: path.into(), role };
+        let set = pb::SetGrant {
+            user: user.to_owned(),
+            directory: directory.0,
+            path: path.into(),
+            role,
+            is_unlisted: false,
+        };
         self.shared.ask_registry(set).await.map(drop)
     }
 
@@ -237,7 +266,16 @@ pub(super) fn from_wire(pb::Grants { grants, areas, .. }: pb::Grants) -> Vec<Gra
             count => format!("{count} files; the first is {}", files.first),
         });
         let directory = InodeId(area.directory);
-        Some(Grant { user, directory, path: area.path.to_vec(), role, is_ready, unchecked_files })
+        let is_unlisted = area.is_unlisted && user == ANONYMOUS;
+        Some(Grant {
+            user,
+            directory,
+            path: area.path.to_vec(),
+            role,
+            is_ready,
+            unchecked_files,
+            is_unlisted,
+        })
     };
     let mut grants = grants.into_iter().filter_map(grant).collect::<Vec<_>>();
     grants.sort_by(|one, other| (&one.user, &one.path).cmp(&(&other.user, &other.path)));

@@ -92,8 +92,15 @@ fn unknown(id: &str) -> S3Error {
         ANONYMOUS_HISTORY => {
             s3_error!(AccessDenied, "the request is not signed, and snapshots are not public")
         }
-        _ => s3_error!(InvalidAccessKeyId, "the cluster has no such access key"),
+        _ => no_such_key(),
     }
+}
+
+fn no_such_key() -> S3Error {
+    s3_error!(
+        InvalidAccessKeyId,
+        "the cluster has no such access key, and this gateway was not started with it as EGGS_S3_ACCESS_KEY"
+    )
 }
 
 /// Returns the time since which the access key's root path has led to its root directory. Another directory
@@ -279,9 +286,9 @@ impl S3Auth for Callers {
         if let Some(root) = self.root_key(id) {
             return Ok(root.key.secret.clone());
         }
-        if !eggs_proto::names::access_key_id(id) {
-            let why = "the cluster has no such access key, and this gateway was not started with it as EGGS_S3_ACCESS_KEY";
-            return Err(S3Error::with_message(S3ErrorCode::InvalidAccessKeyId, why));
+        // The ids that stand for unsigned requests have an empty secret, and must never verify a signature.
+        if !eggs_proto::names::chosen_access_key_id(id) {
+            return Err(no_such_key());
         }
         Ok(self.key(id, FRESH).await?.key.secret.as_str().into())
     }

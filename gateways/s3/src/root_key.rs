@@ -1,7 +1,7 @@
 //! Sets up an access key and initial buckets from the gateway's settings, so that a container needs no setup
 //! script.
 //!
-//! The cluster never stores a user-chosen secret. The gateway checks signatures with that secret, and then
+//! The cluster never stores this secret. The gateway checks signatures with that secret, and then
 //! acts with an ordinary key of the user [`USER`]. Starting with a different secret therefore invalidates the
 //! previous one.
 
@@ -10,14 +10,13 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use eggs_client::{Client, NewAccessKey, UserRole};
 use eggs_proto::InodeId;
+use eggs_proto::names::{CHOSEN_SECRET_BYTES_MIN, chosen_access_key_id};
 use s3s::auth::SecretKey;
 
 const USER: &str = "s3-root";
 /// The environment variable for the secret. There is no flag for it, because all users can read a command
 /// line.
 const SECRET_VARIABLE: &str = "EGGS_S3_SECRET_KEY";
-const SECRET_BYTES_MIN: usize = 8;
-const ID_BYTES_MAX: usize = 128;
 
 #[derive(Debug, Clone, Args)]
 pub struct RootKeyArgs {
@@ -76,15 +75,13 @@ impl RootKeyArgs {
         if id.is_empty() && secret.is_empty() && buckets.is_empty() {
             return Ok(None);
         }
-        // These characters separate the parts of a signature.
-        let is_allowed = |byte: u8| byte.is_ascii_graphic() && !b"/,=:".contains(&byte);
-        if !(1..=ID_BYTES_MAX).contains(&id.len()) || !id.bytes().all(is_allowed) {
+        if !chosen_access_key_id(&id) {
             return Err("EGGS_S3_ACCESS_KEY or --s3-access-key must be set to a name without spaces or any of / , = :"
                 .to_owned());
         }
-        if secret.len() < SECRET_BYTES_MIN {
+        if secret.len() < CHOSEN_SECRET_BYTES_MIN {
             return Err(format!(
-                "{SECRET_VARIABLE} or --s3-secret-key-file must contain a secret of at least {SECRET_BYTES_MIN} characters"
+                "{SECRET_VARIABLE} or --s3-secret-key-file must contain a secret of at least {CHOSEN_SECRET_BYTES_MIN} characters"
             ));
         }
         if let Some(name) = buckets.iter().find(|name| !s3s::path::check_bucket_name(name)) {

@@ -8678,6 +8678,9 @@ pub struct Area {
     /// The files that the last check could not rewrite.
     #[prost(message, optional, tag = "472")]
     pub unchecked: ::core::option::Option<UncheckedFiles>,
+    /// Since level 6: `SetGrant.is_unlisted` of the latest grant for the user `anonymous`.
+    #[prost(bool, tag = "640")]
+    pub is_unlisted: bool,
 }
 /// Grants a user a role in a directory, or revokes the grant if the role is `USER_ROLE_NONE`. The reply is
 /// `registered`.
@@ -8692,6 +8695,9 @@ pub struct SetGrant {
     pub path: ::prost::bytes::Bytes,
     #[prost(enumeration = "UserRole", tag = "4")]
     pub role: i32,
+    /// Only for the user `anonymous`: gateways serve the objects, but do not list them. Requires level 6.
+    #[prost(bool, tag = "640")]
+    pub is_unlisted: bool,
 }
 /// Lists grants. The reply is `grants`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -8757,7 +8763,7 @@ pub struct UncheckedFiles {
     pub first: ::prost::alloc::string::String,
 }
 /// An S3 access key, with which programs act as a user. The key's secret is derived from its id and the
-/// cluster secret, and is not stored.
+/// cluster secret, and is not stored, unless it was chosen.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AccessKey {
     #[prost(string, tag = "1")]
@@ -8787,6 +8793,10 @@ pub struct AccessKey {
     /// registry, from level 4 on.
     #[prost(bool, tag = "440")]
     pub is_self_made: bool,
+    /// A secret that replaces the derived one. A request has it in plain text, the log and the row have it
+    /// encrypted, and replies omit it. Requires level 6.
+    #[prost(bytes = "bytes", tag = "640")]
+    pub chosen_secret: ::prost::bytes::Bytes,
 }
 /// Adds an access key. The reply is `access_key`, without a pass. The connection must be encrypted or local.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

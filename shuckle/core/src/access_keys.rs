@@ -2,10 +2,11 @@
 //!
 //! Verifying an S3 signature requires the secret itself, so storing a hash would not work. Instead, the
 //! secret is derived from the key's id and the cluster secret, and never appears in a row, log or snapshot.
+//! A chosen secret is stored, but encrypted with the cluster secret (`chosen_secrets`).
 
 use eggs_machine::{ByRef, Table, TableError, Tx};
 use eggs_proto::access::Role;
-use eggs_proto::limits::{LEVEL_0_4_0, LEVEL_AREAS};
+use eggs_proto::limits::{LEVEL_0_4_0, LEVEL_0_6_0, LEVEL_AREAS};
 use eggs_proto::names::{ANONYMOUS, ANONYMOUS_HISTORY};
 use eggs_proto::pass::{self, Pass};
 use eggs_proto::{InodeId, Message, RegistryError, ServiceError, Time, pb};
@@ -15,7 +16,7 @@ use pb::registry_reply::Result as Reply;
 
 use crate::health::{Step, log};
 use crate::machine::{RequestAbort, conflict, founding};
-use crate::{grants, level, schema, users, validate};
+use crate::{chosen_secrets, grants, level, schema, users, validate};
 
 /// Maximum number of access keys. All of them must fit in one reply.
 pub(crate) const KEYS_MAX: usize = 4096;
@@ -28,6 +29,9 @@ const NOBODY: u32 = 65534;
 pub(crate) fn request(view: &dyn Table, command: Command) -> Result<Step, RequestAbort> {
     level::reached(view, LEVEL_AREAS, "access keys are")?;
     match &command {
+        Command::AddAccessKey(op) if !validate::access_key(op)?.chosen_secret.is_empty() => {
+            level::reached(view, LEVEL_0_6_0, "access keys with a chosen secret are")?;
+        }
         Command::AddAccessKey(op) if validate::access_key(op)?.umask.is_some() => {
             level::reached(view, LEVEL_0_4_0, "access keys with a umask are")?;
         }
@@ -49,11 +53,12 @@ pub(crate) fn add(tx: &mut Tx<'_>, time: Time, op: &pb::AddAccessKey) -> Result<
         return Err(pb::Error { message, ..RegistryError::Malformed.bare() }.into());
     }
     tx.put(schema::access_key_key(&key.id), key.encode_to_vec())?;
-    Ok(Reply::AccessKey(pb::OpenAccessKey { key: Some(with_owner(key, user.owner)), ..Default::default() }))
+    Ok(Reply::AccessKey(pb::OpenAccessKey { key: Some(for_reply(key, user.owner)), ..Default::default() }))
 }
 
-/// Fills in the user's current uid and gid if the key has none of its own.
-fn with_owner(key: pb::AccessKey, of_user: Option<pb::Owner>) -> pb::AccessKey {
+/// Removes the chosen secret, and fills in the user's current uid and gid if the key has none of its own.
+fn for_reply(mut key: pb::AccessKey, of_user: Option<pb::Owner>) -> pb::AccessKey {
+    key.chosen_secret.clear();
     match of_user {
         Some(pb::Owner { uid, gid }) if key.uid == 0 && key.gid == 0 => pb::AccessKey { uid, gid, ..key },
         _ => key,
@@ -83,7 +88,7 @@ pub(crate) fn list(view: &dyn Table, op: &pb::ListAccessKeys) -> Result<Reply, R
         keys.retain(|key| key.user == op.user);
     }
     let shown = |key: pb::AccessKey| {
-        schema::user(view, &key.user).map(|user| with_owner(key, user.and_then(|user| user.owner)))
+        schema::user(view, &key.user).map(|user| for_reply(key, user.and_then(|user| user.owner)))
     };
     let keys = keys.into_iter().map(shown).collect::<Result<_, TableError>>()?;
     Ok(Reply::AccessKeys(pb::AccessKeys { keys }))
@@ -160,11 +165,18 @@ fn open(
     }
     let pass = Pass { role: Role::Stranger, is_lowered: true, ..pass };
     let pass = if key.read_only { pass.at_most(Role::Reader) } else { pass };
+    let secret = if !is_signed {
+        String::new()
+    } else if key.chosen_secret.is_empty() {
+        access_key_secret(cluster_secret, &key.id)
+    } else {
+        chosen_secrets::unseal(cluster_secret, &key).ok_or_else(missing)?
+    };
     Ok(pb::OpenAccessKey {
-        secret: if is_signed { access_key_secret(cluster_secret, &key.id) } else { String::new() },
+        secret,
         grants: Some(grants::described(view, [(&key.user[..], &pass.grants[..])])?),
         pass: Some(users::signed(&pass, &pass::key(cluster_secret))),
-        key: Some(with_owner(key, user.owner)),
+        key: Some(for_reply(key, user.owner)),
     })
 }
 

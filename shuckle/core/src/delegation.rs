@@ -94,6 +94,13 @@ fn check_grant(view: &dyn Table, op: &pb::SetGrant, caller: &Caller) -> Result<(
         return Ok(());
     }
     if [ANONYMOUS, ANONYMOUS_HISTORY].contains(&op.user.as_str()) {
+        // An access key has no role in the cluster, so look up the role of its user.
+        let user = caller.user().map(|name| schema::user(view, name)).transpose()?.flatten();
+        let is_admin =
+            user.is_some_and(|row| users::id_of(&row) == caller.id() && row.role() == pb::UserRole::Admin);
+        if is_admin {
+            return Ok(());
+        }
         return Err(denied("only an admin of the cluster can make a directory public"));
     }
     let held = match op.user.strip_prefix(GROUP_PREFIX) {

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use eggs_machine::{Table, TableError, Tx};
-use eggs_proto::limits::{GRANTS_MAX, LEVEL_0_4_0, LEVEL_AREAS, UNCHECKED_TEXT_BYTES_MAX};
+use eggs_proto::limits::{GRANTS_MAX, LEVEL_0_4_0, LEVEL_0_6_0, LEVEL_AREAS, UNCHECKED_TEXT_BYTES_MAX};
 use eggs_proto::names::{ANONYMOUS, ANONYMOUS_HISTORY, GROUP_PREFIX};
 use eggs_proto::{InodeId, Message, RegistryError, ServiceError, Time, pb};
 use pb::registry_command::Command;
@@ -49,6 +49,9 @@ pub(crate) fn request(view: &dyn Table, op: &pb::SetGrant) -> Result<Step, Reque
     }
     if op.user.starts_with(GROUP_PREFIX) {
         level::reached(view, LEVEL_0_4_0, "groups are")?;
+    }
+    if op.is_unlisted {
+        level::reached(view, LEVEL_0_6_0, "public objects without public listings are")?;
     }
     validate::set_grant(op)?;
     if !schema::meta(view)?.ok_or_else(founding)?.closed {
@@ -162,6 +165,9 @@ fn keep(
         area.set_state(AreaState::Marking);
     }
     area.path = op.path.clone();
+    if op.user == ANONYMOUS && meta.level >= LEVEL_0_6_0 {
+        area.is_unlisted = op.is_unlisted;
+    }
     if area.number != 0 {
         tx.put(schema::area_key(area.number), area.encode_to_vec())?;
     }
@@ -286,7 +292,13 @@ pub(crate) mod tests {
     }
 
     fn op(user: &str, n: u64, role: UserRole) -> pb::SetGrant {
-        pb::SetGrant { user: user.to_owned(), directory: directory(n), path: "/d".into(), role: role.into() }
+        pb::SetGrant {
+            user: user.to_owned(),
+            directory: directory(n),
+            path: "/d".into(),
+            role: role.into(),
+            is_unlisted: false,
+        }
     }
 
     /// Sets a grant, and returns the error code, or 0 on success. Asserts that a refusal changes nothing

@@ -149,6 +149,7 @@ mod claims;
 pub mod credit;
 pub mod cuts;
 mod damage;
+mod chosen_secrets;
 mod delegation;
 mod disk_flags;
 mod disk_scrubs;
@@ -202,6 +203,7 @@ pub mod ways;
 
 pub use access::operation_name;
 pub use access_keys::{access_key_secret, get_access_key};
+pub use chosen_secrets::seal_access_key;
 pub use accounts::due_expiry;
 pub use admit::{Admitted, NO_CLUSTER, admit, identity};
 pub use binding::bind_to_secret;

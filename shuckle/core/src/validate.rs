@@ -392,7 +392,12 @@ pub fn set_grant(op: &pb::SetGrant) -> Check {
 }
 
 pub fn access_key(op: &pb::AddAccessKey) -> Result<&pb::AccessKey, pb::Error> {
-    let key = op.key.as_ref().filter(|key| names::access_key_id(&key.id));
+    // Only a key with a chosen secret may have a chosen id, because a derived secret depends on the id.
+    let has_valid_id = |key: &&pb::AccessKey| {
+        names::access_key_id(&key.id)
+            || (!key.chosen_secret.is_empty() && names::chosen_access_key_id(&key.id))
+    };
+    let key = op.key.as_ref().filter(has_valid_id);
     let key = key.ok_or_else(|| malformed("the id of an access key is EG and 18 digits of base32"))?;
     user_name(&key.user)?;
     named_directory(key.root, &key.root_path)?;

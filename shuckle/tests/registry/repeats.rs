@@ -111,7 +111,13 @@ fn writes(now: u64) -> Vec<Op> {
     let grant = |role: pb::UserRole| {
         let user = "ann".to_owned();
         let directory = directory + 256;
-        Op::SetGrant(pb::SetGrant { user, directory, path: "/d".into(), role: role.into() })
+        Op::SetGrant(pb::SetGrant {
+            user,
+            directory,
+            path: "/d".into(),
+            role: role.into(),
+            is_unlisted: false,
+        })
     };
     let marked = |number| {
         Op::FinishArea(pb::FinishArea { number, done: pb::AreaState::Marking.into(), ..Default::default() })

@@ -50,7 +50,7 @@ impl GrantsArgs {
 }
 
 fn row((grant, is_found): &(eggs_client::Grant, Option<bool>)) -> [String; 5] {
-    let role = grant.role.name().to_owned();
+    let role = if grant.is_unlisted { "reader (no listing)" } else { grant.role.name() }.to_owned();
     let state = state(*is_found, grant.is_ready).to_owned();
     [grant.user.clone(), escape(&grant.path), role, state, grant.directory.to_string()]
 }
@@ -59,7 +59,10 @@ fn document((grant, is_found): &(eggs_client::Grant, Option<bool>)) -> Value {
     let user = &grant.user;
     let inode = grant.directory.to_string();
     let role = grant.role.name();
-    let fields =
+    let mut fields =
         json!({ "user": user, "inode": inode, "role": role, "ready": grant.is_ready, "found": is_found });
+    if grant.is_unlisted {
+        fields["unlisted"] = true.into();
+    }
     with_path(&grant.path, fields)
 }

@@ -1,5 +1,7 @@
 //! `s3`: manages the access keys with which programs use the cluster through an S3 gateway.
 
+use std::path::{Path, PathBuf};
+
 use clap::{Args, Subcommand};
 use eggs_client::{AccessKey, Client, ClusterRole, NewAccessKey, UserRole};
 use eggs_trees::path::escape;
@@ -81,6 +83,12 @@ struct KeyAdd {
     /// permissions
     #[arg(long, value_name = "MASK", default_value = "022", value_parser = umask)]
     umask: u32,
+    /// Choose the key's id, such as the name that a program already uses. Needs an admin
+    #[arg(long, value_name = "ID", requires = "secret_key_file")]
+    access_key: Option<String>,
+    /// Choose the key's secret: a file with 8 to 128 characters, or - for standard input
+    #[arg(long, value_name = "FILE")]
+    secret_key_file: Option<PathBuf>,
     #[arg(long, value_name = "URL", help = format!("The address of the gateway, for the profile [default: that of a cluster on this machine, else {ENDPOINT}]"))]
     endpoint: Option<String>,
     /// The name of the profile [default: USER; for a further key, USER and the start of the key's id]
@@ -113,6 +121,17 @@ fn profile_name(typed: &str) -> Result<String, &'static str> {
     is_valid.then(|| typed.to_owned()).ok_or("a short name of letters, digits and . _ - @ is expected")
 }
 
+/// Reads a chosen secret. There is no flag for the secret itself, because all users can read a command line.
+fn read_secret(file: &Path) -> Outcome<String> {
+    let text = if file == Path::new("-") {
+        std::io::read_to_string(std::io::stdin())
+    } else {
+        std::fs::read_to_string(file)
+    };
+    let text = text.map_err(|error| CommandFailure::io(file.display(), &error))?;
+    Ok(text.trim_start_matches('\u{feff}').trim().to_owned())
+}
+
 impl S3Args {
     pub async fn run(self, context: &CommandContext) -> Outcome {
         let S3Command::Key(command) = self.command;
@@ -137,14 +156,11 @@ impl KeyAdd {
         let user = user.ok_or_else(|| {
             CommandFailure::Usage("USER is required, since you are not logged in".to_owned())
         })?;
-        // Resolve the root first, so that an invalid root fails before a user is added.
+        // Check the options first, so that an invalid one fails before a user is added.
+        let chosen = self.chosen_credentials()?;
         let policies = client.policies(&self.root).await.about(&self.root)?.effective;
         let (uid, gid) = self.owner(self.ensure_user(context, client, user).await?);
-        let new = NewAccessKey::default()
-            .root(&self.root)
-            .owner(uid, gid)
-            .umask(self.umask)
-            .read_only(self.read_only);
+        let new = chosen.root(&self.root).owner(uid, gid).umask(self.umask).read_only(self.read_only);
         let endpoint = match &self.endpoint {
             Some(typed) => Some(typed.clone()),
             None => endpoint_of_up(client).await,
@@ -196,6 +212,19 @@ impl KeyAdd {
             ));
         }
         Ok(())
+    }
+
+    /// Returns the settings of a key that has the chosen id and secret, if there are any.
+    fn chosen_credentials(&self) -> Outcome<NewAccessKey> {
+        let mut new = NewAccessKey::default();
+        if let Some(id) = &self.access_key {
+            new = new.id(id);
+        }
+        if let Some(file) = &self.secret_key_file {
+            new = new.secret(read_secret(file)?);
+        }
+        new.check().map_err(|error| CommandFailure::Usage(error.to_string()))?;
+        Ok(new)
     }
 
     /// Returns the uid and gid to store with the key. `(0, 0)` means that the key uses its user's uid and

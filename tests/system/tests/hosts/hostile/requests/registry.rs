@@ -215,6 +215,7 @@ impl Requests {
                 directory: self.inode(),
                 path: self.bytes(),
                 role: self.rng.random_range(-1..7),
+                is_unlisted: false,
             }),
             31 => Op::ListGrants(pb::ListGrants { user: self.user(), own: self.rng.random() }),
             32 => Op::ListAreas(pb::ListAreas {}),
