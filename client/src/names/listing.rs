@@ -1,12 +1,13 @@
 //! Directory listings, page by page.
 
 use futures_util::future::BoxFuture;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
 use eggs_proto::limits::PAGE_ENTRIES_MAX;
+use eggs_proto::names::other_of_key;
 use eggs_proto::{InodeId, Time, pb};
 use futures_util::{StreamExt, stream};
 
@@ -44,6 +45,8 @@ pub struct Listing {
     listed_ahead: Vec<pb::ListedAhead>,
     /// Inodes of the placeholders in the most recent page.
     placeholders: BTreeSet<InodeId>,
+    /// The results of [`Listing::key_since`] for the most recent page.
+    key_times: BTreeMap<Bytes, Time>,
     only: Option<SomeNames>,
     with_markers: bool,
     newest_first: bool,
@@ -88,6 +91,7 @@ impl Listing {
             ahead: None,
             listed_ahead: Vec::new(),
             placeholders: BTreeSet::new(),
+            key_times: BTreeMap::new(),
             only: None,
             with_markers: false,
             newest_first: false,
@@ -194,6 +198,13 @@ impl Listing {
     #[doc(hidden)]
     pub fn is_placeholder(&self, file: InodeId) -> bool {
         self.placeholders.contains(&file)
+    }
+
+    /// Returns when the file with this name, from the most recent page, got its S3 key. Returns `None` unless
+    /// the file was last moved between the two names of that key.
+    #[doc(hidden)]
+    pub fn key_since(&self, name: &[u8]) -> Option<Time> {
+        self.key_times.get(name).copied()
     }
 
     /// Returns whether the most recently returned page was the final one.
@@ -361,6 +372,8 @@ impl Listing {
             }
             let placeholders = reply.entries.iter().filter(|entry| entry.placeholder);
             self.placeholders = placeholders.map(|entry| InodeId(entry.target)).collect();
+            let moved = reply.entries.iter().filter(|entry| has_moved_within_key(entry));
+            self.key_times = moved.map(|entry| (entry.name.clone(), Time(entry.state().since))).collect();
             let mut moves = MoveOutcomes::new(&self.client, self.options.at);
             let mut page = Vec::with_capacity(reply.entries.len());
             for entry in reply.entries {
@@ -487,6 +500,13 @@ impl Listing {
 /// name.
 fn place(name: &Bytes, died_at: u64, newest_first: bool) -> (&Bytes, u64) {
     (name, if died_at == 0 || newest_first { u64::MAX - died_at } else { died_at })
+}
+
+/// Returns whether an entry continues the version that its file had under the other name of its S3 key.
+fn has_moved_within_key(entry: &pb::Entry) -> bool {
+    let is_other_name =
+        |from: &pb::OtherName| other_of_key(&entry.name).is_some_and(|other| from.name == other);
+    entry.state().since != 0 && entry.came_from.as_ref().is_some_and(is_other_name)
 }
 
 fn listed(entry: pb::Entry) -> Result<DetailedEntry> {

@@ -7,6 +7,7 @@ use eggs_s3_core::key;
 use s3s::access::{S3Access, S3AccessContext};
 use s3s::{S3Result, s3_error};
 
+use crate::bucket::Bucket;
 use crate::callers::{ANONYMOUS, Caller, Callers, FRESH, KeyInUse, VERY_FRESH};
 use crate::error::{InS3 as _, with_code};
 use crate::exchange::RequestExchange;
@@ -57,6 +58,15 @@ impl S3Access for GatewayAccessCheck {
         let caller = permitted(&self.callers, &id, operation).await?;
         if let (Some(page), Some(bucket)) = (&exchange.page, bucket) {
             page.obey_rules(&caller, bucket, form).await?;
+        }
+        // A bucket policy may allow getting objects, but no other read.
+        if let Some(bucket) =
+            bucket.filter(|_| id == ANONYMOUS && !operation.changes && !operation.only_gets())
+        {
+            let prefix = query.iter().find(|(name, _)| name == "prefix").filter(|_| operation.lists());
+            let path = cx.s3_path().get_object_key().or(prefix.map(|(_, prefix)| prefix.as_str()));
+            let (names, _) = key::split(path.unwrap_or_default()).unwrap_or_default();
+            Bucket::new(&self.callers, &caller, bucket).await?.check_listable(&names).await?;
         }
         let asks_public =
             text(cx.headers(), "x-amz-acl").is_some_and(|acl| acl.eq_ignore_ascii_case("public-read"));

@@ -1,11 +1,15 @@
 //! Finds the objects of a bucket. `publish` gives files their keys, `directories` creates their parent
 //! directories, `prune` removes those again, and `list` reads pages for the core. Under versioning,
 //! `versions` finds old objects, `delete_versions` deletes, and `revive` restores removed directories.
+//! `links` and `list_links` follow symbolic links.
 
+mod dates;
 mod delete_versions;
 mod directories;
 mod lifecycle;
+mod links;
 mod list;
+mod list_links;
 mod list_versions;
 mod modified;
 mod prefixes;
@@ -81,6 +85,8 @@ struct KeySearchResult {
     found: Option<Found>,
     /// Whether the key may have old versions.
     is_versioned: bool,
+    /// Whether the key may lead to an object through a symbolic link.
+    may_have_link: bool,
 }
 
 impl Object {
@@ -191,20 +197,41 @@ impl Bucket {
             .depth
             .checked_sub(1)
             .ok_or_else(|| s3_error!(NoSuchBucket, "the bucket does not exist"))?;
-        // Date the object from when its parent directory got its path. Moving an object to its alternative
-        // file name, to make way for a directory, does not count as a modification.
+        // Moving an object between its two file names, because a directory comes or goes, does not count as a
+        // modification. Such an object is dated from when it got its key, or its directory got its path.
         if let [above @ .., last] = names
-            && key::is_beside(last)
             && reached.metadata.as_ref().is_some_and(Metadata::is_file)
+            && let Some(since) = Box::pin(self.key_since(&reached, last)).await?
         {
             let path = [&self.name].into_iter().chain(above).cloned().collect::<Vec<_>>();
-            reached.named_at = root.at(self.at).reach(path, false).await.s3()?.named_at;
+            reached.named_at = root.at(self.at).reach(path, false).await.s3()?.named_at.max(since);
         }
         if self.at.is_unset() || self.caller.rooted_at <= self.at {
             reached.named_at = reached.named_at.max(self.caller.rooted_at);
         }
         reached.metadata = reached.metadata.take().map(|found| modified::dated(found, reached.named_at));
         Ok(reached)
+    }
+
+    /// Fails if the caller may read in this directory only through grants that do not allow listing. The
+    /// cluster does not know that distinction, so the gateway enforces it.
+    pub async fn check_listable(&self, names: &[Bytes]) -> S3Result<()> {
+        let grants = &self.caller.key.grants;
+        let lists_in =
+            |directory| grants.iter().any(|grant| grant.directory == directory && !grant.is_unlisted);
+        if grants.iter().all(|grant| !grant.is_unlisted) || lists_in(InodeId::ROOT) {
+            return Ok(());
+        }
+        for depth in 0..=names.len() {
+            match self.directory(&names[..depth]).await {
+                Ok(Some(reached)) if lists_in(reached.inode) => return Ok(()),
+                Ok(Some(_)) => {}
+                Ok(None) => break,
+                Err(error) if *error.code() == S3ErrorCode::AccessDenied => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Err(s3_error!(AccessDenied, "the bucket's policy does not allow this without a signature"))
     }
 
     /// Returns the directory that all these names lead to, if it exists.
@@ -223,9 +250,11 @@ impl Bucket {
             return Ok(KeySearchResult {
                 found: self.find_directory(&key.directories).await?,
                 is_versioned: false,
+                may_have_link: true,
             });
         };
         let mut name = first.clone();
+        let mut may_have_link = false;
         for _ in 0..TRIES_MAX {
             let path = [&key.directories[..], std::slice::from_ref(&name)].concat();
             let mut reached = self.reach(&path, opens).await?;
@@ -233,6 +262,7 @@ impl Bucket {
             let current = reached.version().filter(|_| self.at.is_unset());
             let Reached { depth, directory, metadata, inode, named_at, .. } = reached;
             let is_versioned = self.versioned(&directory).is_some();
+            may_have_link |= inode.is_symlink();
             let parent = match metadata {
                 _ if depth < key.directories.len() => None,
                 Some(metadata)
@@ -250,7 +280,7 @@ impl Bucket {
                     if is_versioned && !found.has_plain_version(named_at) {
                         Box::pin(self.settle_id(key, &mut found)).await?;
                     }
-                    return Ok(KeySearchResult { found: Some(found), is_versioned });
+                    return Ok(KeySearchResult { found: Some(found), is_versioned, may_have_link });
                 }
                 Some(Metadata { parent: Some(parent), .. })
                     if depth == path.len() && self.at.is_unset() && !parent.is_null() =>
@@ -262,7 +292,9 @@ impl Bucket {
                 }
                 _ => Some(directory.inode()),
             };
-            let Some(parent) = parent else { return Ok(KeySearchResult { found: None, is_versioned }) };
+            let Some(parent) = parent else {
+                return Ok(KeySearchResult { found: None, is_versioned, may_have_link });
+            };
             let next = match self.name_of_object(parent, first).await {
                 // Treat a refusal as a missing object. The caller may have a grant for the directory with
                 // this name, and none for the other names in its parent.
@@ -271,7 +303,7 @@ impl Bucket {
             };
             // A listing reports the hard link of a special file as a regular file.
             let Some(next) = next.filter(|next| *next != name || inode.special_file().is_none()) else {
-                return Ok(KeySearchResult { found: None, is_versioned });
+                return Ok(KeySearchResult { found: None, is_versioned, may_have_link });
             };
             name = next;
         }

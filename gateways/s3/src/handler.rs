@@ -8,8 +8,8 @@ use std::time::Instant;
 
 use eggs_s3_core::chunks::Chunks;
 use eggs_s3_core::guard::{self, Head, Operation, Signing};
-use eggs_s3_core::key;
 use eggs_s3_core::list::order::VersionListOrder;
+use eggs_s3_core::{key, minio};
 use eggs_transfer::HttpTransferBudget;
 use http::header::{CONNECTION, CONTENT_RANGE, CONTENT_TYPE};
 use http::request::Parts;
@@ -26,7 +26,7 @@ use crate::args::Settings;
 use crate::body::Guarded;
 use crate::callers::Callers;
 use crate::cors::{self, Origins};
-use crate::error::InS3 as _;
+use crate::error::{InS3 as _, with_code};
 use crate::exchange::RequestExchange;
 use crate::operations::{FIRST_REGION, Operations, Query, WAIT_MAX};
 use crate::signature::{SignatureVerification, Signer, Verifier};
@@ -90,6 +90,9 @@ impl S3RequestHandler {
             return health;
         }
         let address = BucketAddress::of(&parts, &self.domains, self.has_tls)?;
+        if let Some(message) = minio::admin_refusal(parts.uri.path()).filter(|_| address.bucket == "minio") {
+            return Err(with_code("NotImplemented", message));
+        }
         parts.extensions.insert(address.clone());
         parts.extensions.insert(Arc::clone(exchange));
         let body = Guarded::new(incoming, Arc::clone(&exchange.body));
@@ -111,7 +114,7 @@ impl S3RequestHandler {
         }
         let is_well = match check {
             "live" => true,
-            "ready" | "cluster" => self.callers.is_ready().await,
+            "ready" | "cluster" | "cluster/read" => self.callers.is_ready().await,
             _ => return None,
         };
         let answer = is_well.then(|| Response::new(Body::empty()));

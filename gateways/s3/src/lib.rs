@@ -18,7 +18,8 @@
 //! - **S3-5** Memory use is bounded, whatever clients send (`server`, `body`, `eggs_transfer`).
 //! - **S3-6** A multipart upload produces one complete object or nothing, and its space is freed after the
 //!   object's space is (`operations`).
-//! - **S3-7** No request replaces, moves or deletes a link or a special file (`bucket`).
+//! - **S3-7** No request replaces, moves or deletes a link or a special file. A read follows a link only
+//!   within its bucket, and with the pass of its key (`bucket`).
 //! - **S3-8** An unsigned request reads a snapshot, an old version or a marker only with the pass of
 //!   `anonymous-history` (`callers`).
 //! - **S3-9** New contents have a different ETag, a later time, and the permissions of the file that they

@@ -59,7 +59,16 @@ pub fn head(request: &mut Parts) -> S3Result<()> {
         hidden.source_bucket = Some(bucket);
     }
     request.extensions.insert(hidden);
+    trim_key(&mut request.uri)?;
     hide_parameters(&mut request.uri)
+}
+
+/// Drops the leading slashes of the key, so that all operations see one spelling of it.
+fn trim_key(uri: &mut Uri) -> S3Result<()> {
+    let Some(path) = key::without_leading_slashes(uri.path()) else { return Ok(()) };
+    let query = uri.query().unwrap_or_default();
+    *uri = Uri::try_from(format!("{path}?{query}")).map_err(|_| s3_error!(InvalidURI))?;
+    Ok(())
 }
 
 /// Removes a header, and returns its values joined into one list.

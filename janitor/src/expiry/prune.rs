@@ -6,7 +6,7 @@ use eggs_client::{ClientError, Death, ListOptions, Metadata, Refusal, Replace};
 use eggs_proto::acl::Creation;
 use eggs_proto::properties::USUAL_UMASK;
 use eggs_proto::{InodeId, InodeType};
-use eggs_s3_core::record::{self, IMPLIED, RECORD};
+use eggs_s3_core::record::{self, RECORD};
 use eggs_s3_core::{key, permissions};
 
 use super::ExpiryRound;
@@ -14,10 +14,6 @@ use crate::aging::is_gone;
 
 fn is_object(directory: &Metadata) -> bool {
     record::find(&directory.xattrs, RECORD).is_some()
-}
-
-fn is_implied(directory: &Metadata) -> bool {
-    record::find(&directory.xattrs, IMPLIED).is_some() && !is_object(directory)
 }
 
 /// Returns whether a directory's permissions differ from those that its owner would get for a new directory.
@@ -47,7 +43,7 @@ impl ExpiryRound<'_> {
         let client = &self.context.client;
         let own = client.stat_inode(directory).await?;
         let mut listing = client.list_inode(directory, ListOptions { page: 1, ..ListOptions::default() });
-        if !is_implied(&own) || listing.next_page().await?.is_some() {
+        if !record::is_removed_with_keys(&own.xattrs) || listing.next_page().await?.is_some() {
             return Ok(None);
         }
         let Some(entry) = self.context.upkeep.entry_of_directory(directory).await? else { return Ok(None) };

@@ -117,12 +117,7 @@ pub(super) fn mode(text: &str, kind: InodeType) -> Option<u32> {
 }
 
 pub(super) fn time(text: &str) -> Option<Time> {
-    let in_seconds = || {
-        let (seconds, fraction) = text.split_once('.').unwrap_or((text, ""));
-        let nanoseconds: u32 = format!("{fraction:0<9}").get(..9)?.parse().ok()?;
-        jiff::Timestamp::new(seconds.parse().ok()?, nanoseconds.cast_signed()).ok()
-    };
-    in_seconds().or_else(|| text.parse().ok()).map(|time| file_time(time.into()))
+    eggs_s3_core::mtime::parse(text).map(file_time)
 }
 
 #[cfg(test)]

@@ -41,7 +41,7 @@ const SELECTORS: &str = "abac accelerate acl analytics annotation attributes buc
     versionId versioning versions website";
 
 /// The query parameters that select a supported operation, but that a SigV2 signature does not cover.
-const UNSIGNED_BY_V2: &str = "attributes legal-hold retention";
+const UNSIGNED_BY_V2: &str = "accelerate attributes encryption legal-hold ownershipControls policyStatus publicAccessBlock replication retention";
 
 /// Checksum headers, which every operation accepts.
 const CHECKSUMS: &str = "x-amz-checksum-algorithm x-amz-checksum-type x-amz-checksum-mode x-amz-checksum-crc32 \
@@ -75,6 +75,8 @@ const OPERATIONS: &[(&str, bool, &[&str])] = &[
     ("GetObjectTagging", false, &[VERSION, "?tagging"]),
     ("PutObjectTagging", true, &[VERSION, "?tagging"]),
     ("DeleteObjectTagging", true, &[VERSION, "?tagging"]),
+    ("GetObjectAcl", false, &[VERSION, "?acl"]),
+    ("PutObjectAcl", true, &[VERSION, "?acl x-amz-acl"]),
     ("GetObjectRetention", false, &[VERSION, "?retention"]),
     ("PutObjectRetention", true, &[VERSION, "?retention"]),
     ("GetObjectLegalHold", false, &[VERSION, "?legal-hold"]),
@@ -109,6 +111,23 @@ const OPERATIONS: &[(&str, bool, &[&str])] = &[
     ("GetBucketTagging", false, &["?tagging"]),
     ("PutBucketTagging", true, &["?tagging"]),
     ("DeleteBucketTagging", true, &["?tagging"]),
+    ("GetBucketPolicy", false, &["?policy"]),
+    ("PutBucketPolicy", true, &["?policy"]),
+    ("DeleteBucketPolicy", true, &["?policy"]),
+    ("GetBucketPolicyStatus", false, &["?policyStatus"]),
+    ("GetBucketAccelerateConfiguration", false, &["?accelerate"]),
+    ("GetBucketEncryption", false, &["?encryption"]),
+    ("DeleteBucketEncryption", true, &["?encryption"]),
+    ("GetBucketLogging", false, &["?logging"]),
+    ("GetBucketNotificationConfiguration", false, &["?notification"]),
+    ("GetBucketOwnershipControls", false, &["?ownershipControls"]),
+    ("GetBucketReplication", false, &["?replication"]),
+    ("DeleteBucketReplication", true, &["?replication"]),
+    ("GetBucketRequestPayment", false, &["?requestPayment"]),
+    ("GetBucketWebsite", false, &["?website"]),
+    ("DeleteBucketWebsite", true, &["?website"]),
+    ("GetPublicAccessBlock", false, &["?publicAccessBlock"]),
+    ("DeletePublicAccessBlock", true, &["?publicAccessBlock"]),
 ];
 
 /// Keywords in the names of rejected operations and headers, each with a hint about what to use in EggsFS
@@ -156,6 +175,12 @@ pub struct Operation {
 impl Operation {
     pub fn lists(self) -> bool {
         self.name.starts_with("List")
+    }
+
+    /// Whether a policy with only `s3:GetObject` allows the operation. Clients ask for the bucket's location
+    /// before they read an object.
+    pub fn only_gets(self) -> bool {
+        matches!(self.name, "GetObject" | "HeadObject" | "GetBucketLocation")
     }
 }
 
@@ -422,8 +447,7 @@ mod tests {
     #[test]
     fn rejection_suggests_the_eggsfs_alternative() {
         for (operation, header, way) in [
-            ("PutBucketPolicy", "host", "eggsctl grant"),
-            ("GetObjectAcl", "host", "eggsctl grant"),
+            ("PutPublicAccessBlock", "host", "eggsctl grant"),
             ("PutObject", "x-amz-grant-read", "eggsctl grant"),
             ("PutBucketEncryption", "host", "LUKS"),
             ("PutObject", "x-amz-server-side-encryption", "LUKS"),
@@ -438,7 +462,7 @@ mod tests {
         for (operation, header, query, is_taken) in [
             ("PutObject", ("x-amz-acl", "private"), "x-id=PutObject", true),
             ("PutObject", ("x-amz-acl", "public-read-write"), "", false),
-            ("PutObjectAcl", ("x-amz-acl", "private"), "acl=", false),
+            ("PutObjectAcl", ("x-amz-acl", "private"), "acl=", true),
             ("PutObjectRetention", ("host", "a"), "retention=", true),
             ("PutObjectRetention", ("host", "a"), "retention=&Signature=s", false),
             ("PutObject", ("x-amz-server-side-encryption", "AES256"), "", false),
@@ -455,7 +479,7 @@ mod tests {
             ("ListObjectsV2", ("host", "a"), "Signature=s", false),
             ("CreateMultipartUpload", ("x-amz-metadata-directive", "REPLACE"), "uploads=", true),
             ("CopyObject", ("x-amz-copy-source-range", "bytes=0-1"), "", false),
-            ("PutBucketPolicy", ("host", "a"), "", false),
+            ("PutBucketWebsite", ("host", "a"), "", false),
         ] {
             assert_eq!(
                 with(&[header], query, |head| head.operation(operation)).is_ok(),

@@ -24,13 +24,26 @@ pub struct Key {
 }
 
 impl Key {
+    /// Parses a key. Leading slashes are dropped, as in MinIO.
     pub fn parse(key: &str) -> Result<Key> {
+        let key = key.trim_start_matches('/');
         let (directories, file) = split(key)?;
         if key.is_empty() || key.len() > KEY_BYTES_MAX {
             refuse!(KeyTooLongError, "a key must have 1 to {KEY_BYTES_MAX} bytes");
         }
         Ok(Key { directories, file: (!file.is_empty()).then(|| name(file)).transpose()? })
     }
+}
+
+/// Removes the slashes at the start of the key in the encoded path `/BUCKET/KEY`. Returns `None` if there are
+/// none, or if nothing would remain of the key, because the request would then be for the bucket itself.
+pub fn without_leading_slashes(path: &str) -> Option<String> {
+    let (bucket, key) = path.strip_prefix('/')?.split_once('/')?;
+    let mut rest = key;
+    while let Some(shorter) = ["/", "%2F", "%2f"].into_iter().find_map(|slash| rest.strip_prefix(slash)) {
+        rest = shorter;
+    }
+    (is_bucket(bucket) && rest.len() < key.len() && !rest.is_empty()).then(|| format!("/{bucket}/{rest}"))
 }
 
 /// Splits a key or prefix into its directories and the text after its last slash.
@@ -103,7 +116,7 @@ mod tests {
         let long_name = "x".repeat(256);
         let long_key = "x/".repeat(513);
         for wrong in
-            ["", "/", "/a", "a//b", "..", "a/../b", "./a", "a\0", ".eggs-uploads/1", &long_name, &long_key]
+            ["", "/", "/../a", "a//b", "..", "a/../b", "./a", "a\0", ".eggs-uploads/1", &long_name, &long_key]
         {
             assert!(Key::parse(wrong).is_err(), "{wrong:?}");
         }

@@ -6,6 +6,7 @@
 //!
 //! Items added to this crate after 0.3.0 are internal, unless `client/api.txt` lists them.
 
+pub mod bucket_policy;
 pub mod chunks;
 pub mod conditions;
 pub mod cors;
@@ -14,9 +15,12 @@ pub mod guard;
 pub mod host;
 pub mod key;
 pub mod lifecycle;
+pub mod links;
 pub mod list;
 pub mod lock;
 pub mod media_type;
+pub mod minio;
+pub mod mtime;
 pub mod parts;
 pub mod permissions;
 pub mod record;

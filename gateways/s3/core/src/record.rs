@@ -13,6 +13,9 @@ use crate::refusal::{Result, refuse};
 
 /// Marks a directory that exists only for the keys below it, and is removed with the last of them.
 pub const IMPLIED: &str = "eggs.s3.implied";
+/// The value of [`IMPLIED`] for a directory that was not created through S3, and that S3 has emptied. Such a
+/// directory is not an object either, but it is never removed with its last key.
+pub const KEPT: &str = "kept";
 
 /// The request headers that are stored with an object.
 pub const HEADERS: [&str; 6] = [
@@ -139,6 +142,10 @@ pub struct Record {
     /// For an upload, the lock that its object gets.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lock: Option<crate::lock::RequestedObjectLock>,
+    /// Whether the upload has set the file's modification time. Up to 0.5.0, `x-amz-meta-mtime` was only
+    /// stored.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_dated: bool,
     /// The format version. This must stay the last field, because shards find it without parsing the JSON.
     #[serde(
         rename = "v",
@@ -215,6 +222,11 @@ pub fn find<'a>(xattrs: &'a Xattrs, name: &str) -> Option<&'a Bytes> {
     xattrs.iter().find(|(known, _)| known == name).map(|(_, value)| value)
 }
 
+/// Whether a directory with these attributes exists only for the keys below it, and is removed with the last.
+pub fn is_removed_with_keys(xattrs: &Xattrs) -> bool {
+    find(xattrs, IMPLIED).is_some_and(|value| value != KEPT) && find(xattrs, RECORD).is_none()
+}
+
 /// Removes the S3 metadata attributes (notes) if they do not describe a file with this size and CRC. The
 /// headers are kept, because 0.3.0 served them.
 pub fn drop_outdated(xattrs: &mut Xattrs, of: (u64, u32)) {
@@ -230,6 +242,11 @@ pub fn drop_outdated(xattrs: &mut Xattrs, of: (u64, u32)) {
 /// Whether [`user_xattrs`] makes attributes of this name.
 pub fn is_metadata(name: &[u8]) -> bool {
     name.starts_with(USER.as_bytes()) || name == NOTED.as_bytes()
+}
+
+/// Whether this is a `user.*` attribute that cannot be sent as a header.
+pub fn is_hidden_metadata(xattr: &(Bytes, Bytes)) -> bool {
+    metadata(&vec![xattr.clone()]).1 > 0
 }
 
 /// Returns the attributes for a request's `x-amz-meta-*` headers, whose names are passed without that prefix.

@@ -115,8 +115,7 @@ impl Bucket {
 /// cannot be sent as a header is kept.
 fn dropped(object: &Metadata, new: &Xattrs) -> Vec<Bytes> {
     let is_ours = |xattr: &&(Bytes, Bytes)| {
-        let (_, hidden) = record::metadata(&vec![(*xattr).clone()]);
-        (is_metadata(&xattr.0) && hidden == 0) || xattr.0 == RECORD || xattr.0 == TAGS
+        (is_metadata(&xattr.0) && !record::is_hidden_metadata(xattr)) || xattr.0 == RECORD || xattr.0 == TAGS
     };
     let names = object.xattrs.iter().filter(is_ours).map(|(name, _)| name);
     names.filter(|name| new.iter().all(|(kept, _)| kept != *name)).cloned().collect()

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use eggs_client::{Entry, InodeId, ListOptions, Metadata, Time};
 use eggs_s3_core::key;
 use eggs_s3_core::list::{Item, Lister, Node, Page, Query, Read, Shown};
@@ -11,7 +12,8 @@ use parking_lot::Mutex;
 use s3s::{S3Error, S3ErrorCode, S3Result};
 use tokio::time::Instant;
 
-use super::modified::dated;
+use super::list_links::LinkFollowingReader;
+use super::modified::{dated, key_time};
 use super::{Bucket, shown};
 use crate::error::{InS3 as _, if_found};
 
@@ -29,37 +31,60 @@ pub(super) fn node(inode: InodeId, metadata: Option<Metadata>) -> Node<Metadata>
 /// For each directory that a listing has visited, the time since which it has had its path.
 pub(super) type NamedAt = Mutex<BTreeMap<InodeId, Time>>;
 
+/// An entry of a directory.
+pub(super) struct ListedName {
+    pub name: Bytes,
+    pub inode: InodeId,
+    metadata: Option<Metadata>,
+    /// The time since which the entry has had its key within its directory.
+    since: Time,
+}
+
+impl ListedName {
+    /// Returns the time since which the entry has had its key, if its directory has had its path since `above`.
+    pub fn named_at(&self, above: Time) -> Time {
+        self.since.max(above)
+    }
+
+    pub fn into_node(self, named_at: Time) -> Node<Metadata> {
+        node(self.inode, self.metadata.map(|found| dated(found, named_at)))
+    }
+}
+
 impl Bucket {
     /// Returns one page, and whether there are more.
     pub async fn list(&self, query: Query) -> S3Result<(Vec<Item<Metadata>>, bool)> {
         let top = match key::split(&query.prefix) {
-            Ok((names, _)) => self.directory(&names).await?,
+            Ok((names, _)) => self.resolve(&[], &names).await?,
             Err(_) => self.reach(&[], false).await.map(|_| None)?,
         };
-        let deadline = Instant::now() + super::prefixes::TIMEOUT;
-        let descends = query.delimiter != "/";
-        let has_prefixes = !query.delimiter.is_empty();
-        let first = top.as_ref().map(|top| top.inode.0);
-        let named_at = NamedAt::new(top.iter().map(|top| (top.inode, top.named_at)).collect());
-        let mut lister = Lister::new(query, top.map_or(Node::Other, |top| node(top.inode, top.metadata)));
+        let Some(top) = top.filter(|top| top.reached.inode.is_directory()) else {
+            return Ok((Vec::new(), false));
+        };
+        // The access check has covered the prefix as it is spelled, but not the target of a link in it.
+        self.check_listable(&top.names).await?;
+        let (reader, top) = LinkFollowingReader::new(self, &query, top);
+        let mut lister = Lister::new(query, top);
         loop {
             let reads = lister.reads();
             if reads.is_empty() {
                 return Ok(lister.finish());
             }
-            let pages = reads.iter().map(async |read| match self.read(read, descends, &named_at).await {
-                Err(error) if Some(read.directory) != first && self.has_left(&error) => {
-                    Ok(Page::new(Vec::new(), false))
-                }
-                Ok(page) if has_prefixes => Ok(self.without_empty_prefixes(page, deadline).await),
-                page => page,
-            });
-            let pages = try_join_all(pages).await?;
+            let pages = try_join_all(reads.iter().map(|read| reader.page(read))).await?;
             reads.iter().zip(pages).for_each(|(read, page)| lister.take(read.directory, page));
         }
     }
 
-    async fn without_empty_prefixes(&self, mut page: Page<Metadata>, deadline: Instant) -> Page<Metadata> {
+    pub async fn has_objects(&self) -> S3Result<bool> {
+        let (items, _) = self.list(Query { items_max: 1, is_encoded: true, ..Query::default() }).await?;
+        Ok(!items.is_empty())
+    }
+
+    pub(super) async fn without_empty_prefixes(
+        &self,
+        mut page: Page<Metadata>,
+        deadline: Instant,
+    ) -> Page<Metadata> {
         let directories = page.entries.iter().filter_map(|(name, node)| match node {
             Node::Directory(inode, Shown::Never | Shown::WhileEmpty(_)) => {
                 key::of_name(name, false).map(|_| InodeId(*inode))
@@ -79,11 +104,11 @@ impl Bucket {
     /// Returns whether an error is for an entry that has left the caller's access area (a tree with grants).
     /// A snapshot may have entries that were moved out before the directory became an access area. Such a
     /// file is omitted, and such a directory appears empty.
-    fn has_left(&self, error: &S3Error) -> bool {
+    pub(super) fn has_left(&self, error: &S3Error) -> bool {
         !self.at.is_unset() && *error.code() == S3ErrorCode::AccessDenied
     }
 
-    /// Reads one page of a directory. Only a listing that `descends` needs the attributes of directories.
+    /// Reads one page of a directory, without following links.
     pub(super) async fn read(
         &self,
         read: &Read,
@@ -91,13 +116,20 @@ impl Bucket {
         named_at: &NamedAt,
     ) -> S3Result<Page<Metadata>> {
         let above = named_at.lock().get(&InodeId(read.directory)).copied().unwrap_or(Time::ZERO);
-        let dated_node = |name: &[u8], inode: InodeId, metadata: Option<Metadata>, created_at: Time| {
-            let since = if key::is_beside(name) { above } else { created_at.max(above) };
-            if inode.is_directory() {
-                named_at.lock().insert(inode, since);
+        let (listed, has_more) = self.read_names(read, descends).await?;
+        let entries = listed.into_iter().map(|listed| {
+            let since = listed.named_at(above);
+            if listed.inode.is_directory() {
+                named_at.lock().insert(listed.inode, since);
             }
-            node(inode, metadata.map(|found| dated(found, since)))
-        };
+            (listed.name.clone(), listed.into_node(since))
+        });
+        Ok(Page::new(entries.collect(), has_more))
+    }
+
+    /// Returns the entries on one page of a directory, and whether there are more. Only a listing that
+    /// `descends` needs the attributes of directories.
+    pub(super) async fn read_names(&self, read: &Read, descends: bool) -> S3Result<(Vec<ListedName>, bool)> {
         let present = self.caller.client.names_in(InodeId(read.directory), "a directory").s3()?;
         let directory = present.at(self.at);
         let prefix = read.prefix.clone();
@@ -117,8 +149,11 @@ impl Bucket {
             {
                 return Ok(None);
             }
-            S3Result::<_>::Ok(found.map(|found| {
-                (name.clone(), dated_node(name, found.inode, Some(found.metadata), found.created_at))
+            S3Result::<_>::Ok(found.map(|found| ListedName {
+                name: name.clone(),
+                inode: found.inode,
+                metadata: Some(found.metadata),
+                since: found.created_at,
             }))
         }));
         let (earlier, listed) = tokio::join!(earlier, listing.next_page());
@@ -148,9 +183,9 @@ impl Bucket {
             entry.metadata = None;
         }
         let listed = listed.into_iter().map(|Entry { name, target, metadata, created_at, .. }| {
-            let node = dated_node(&name, target, metadata, created_at);
-            (name, node)
+            let since = key_time(&name, listing.key_since(&name)).unwrap_or(created_at);
+            ListedName { name, inode: target, metadata, since }
         });
-        Ok(Page::new(earlier?.into_iter().flatten().chain(listed).collect(), has_more))
+        Ok((earlier?.into_iter().flatten().chain(listed).collect(), has_more))
     }
 }

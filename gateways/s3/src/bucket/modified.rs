@@ -4,10 +4,10 @@
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use eggs_client::{Entry, ListOptions, Metadata, Time};
+use eggs_client::{Entry, ListOptions, Metadata, Reached, Time};
 use eggs_proto::names::ANCHORED;
 use eggs_proto::properties::touched_at;
-use eggs_s3_core::key::Key;
+use eggs_s3_core::key::{self, Key};
 use s3s::S3Result;
 
 use super::{Bucket, Found, Object, seconds};
@@ -32,6 +32,12 @@ pub(super) fn of_version(file: Metadata, since: Time) -> Metadata {
     Metadata { created_at: since, changed_at: since, ..file }
 }
 
+/// Returns the time that replaces the time of a file's directory entry, if the entry is not what gave the file
+/// its key. `moved` is the result of `Listing::key_since`, which older shards do not record.
+pub(super) fn key_time(name: &[u8], moved: Option<Time>) -> Option<Time> {
+    moved.or(key::is_beside(name).then_some(Time::ZERO))
+}
+
 impl Object {
     pub fn modified(&self) -> SystemTime {
         SystemTime::UNIX_EPOCH + Duration::from_nanos(self.modified_at().0)
@@ -52,6 +58,18 @@ impl Object {
 }
 
 impl Bucket {
+    /// Returns the [`key_time`] of the file that a walk has reached. This costs a request only for a file that
+    /// has had another directory entry as the same version.
+    pub(super) async fn key_since(&self, reached: &Reached, name: &Bytes) -> S3Result<Option<Time>> {
+        if reached.entry.as_ref().is_none_or(|entry| entry.state().since == 0) {
+            return Ok(key_time(name, None));
+        }
+        let options = ListOptions { prefix: name.clone(), page: 1, ..ListOptions::default() };
+        let mut listing = reached.directory.at(self.at).list(options);
+        if_found(listing.next_page().await)?;
+        Ok(key_time(name, listing.key_since(name)))
+    }
+
     /// Returns whether a client whose copy of the object is dated `date` may have different contents, which
     /// is possible because HTTP dates have whole seconds. The answer comes from history, so garbage-collected
     /// versions are not considered.
@@ -84,7 +102,10 @@ impl Bucket {
         // directory.
         let before = Bucket { at: Time(file.created_at.0.saturating_sub(1)), ..self.clone() };
         let Ok(key) = Key::parse(key) else { return Ok(false) };
+        let (key, linked_at) =
+            Box::pin(before.linked_key(&key)).await.ok().flatten().unwrap_or((key, Time::ZERO));
         let old = Box::pin(before.find(&key, false)).await.ok().flatten().map(|old| old.object);
-        Ok(old.is_some_and(|old| old.metadata.inode != file.inode && old.modified_at() >= since))
+        Ok(old
+            .is_some_and(|old| old.metadata.inode != file.inode && old.modified_at().max(linked_at) >= since))
     }
 }

@@ -1,5 +1,5 @@
 //! Finds the directories that are not common prefixes because there is no key below them. A mount may have
-//! emptied them, or they may contain only links.
+//! emptied them, or they may contain only special files. A symbolic link counts as a key, without being followed.
 //!
 //! For most directories the stored totals settle the question, with one request to each of their shards. Only
 //! directories without files are searched.
@@ -68,7 +68,8 @@ impl Bucket {
             while let Some(entry) = listing.next().await.s3()? {
                 entries += 1;
                 let has_key = key::of_name(&entry.name, entry.target.is_file()).is_some();
-                if entries > ENTRIES_MAX || (has_key && entry.target.is_file()) {
+                if entries > ENTRIES_MAX || (has_key && (entry.target.is_file() || entry.target.is_symlink()))
+                {
                     return Ok(true);
                 }
                 if has_key && entry.target.is_directory() {

@@ -1,5 +1,5 @@
-//! Removes a directory together with its last object, whichever interface created it. The directory stays if
-//! it was put as a key, or if settings or permissions would be lost with it.
+//! Removes a directory together with its last object, if the gateway created it only as a parent of keys. Any
+//! other directory stays, and so does one whose settings or permissions would be lost.
 
 use std::time::Duration;
 
@@ -10,6 +10,7 @@ use eggs_proto::acl::Creation;
 use eggs_proto::settings::Setting;
 use eggs_s3_core::list::Shown;
 use eggs_s3_core::permissions;
+use eggs_s3_core::record::{self, IMPLIED, KEPT, Xattrs};
 use s3s::S3Result;
 use tokio::time::timeout;
 
@@ -27,7 +28,8 @@ pub enum Prune {
     /// Only directories that exist solely as parents of keys (implied). The request deleted nothing, so an
     /// empty directory from a mount was already an object, and stays.
     Implied,
-    /// Directories that the request has emptied.
+    /// The request has emptied the directory. A directory from a mount stays, but is hidden, because S3
+    /// clients expect a prefix to disappear with its last key.
     Emptied,
 }
 
@@ -86,20 +88,17 @@ impl Bucket {
         let Some(Reached { directory, metadata: Some(metadata), .. }) = self.directory(names).await? else {
             return Ok(true);
         };
-        let is_implied = match shown(metadata) {
-            Shown::Never => true,
-            Shown::WhileEmpty(_) if which == Prune::Emptied => false,
-            _ => return Ok(false),
-        };
-        if !self.is_empty(&directory).await? {
+        let is_removable = record::is_removed_with_keys(&metadata.xattrs);
+        let is_from_mount = matches!(shown(metadata), Shown::WhileEmpty(_));
+        let is_hidden_now = is_from_mount && which == Prune::Emptied;
+        if !(is_removable || is_hidden_now) || !self.is_empty(&directory).await? {
             return Ok(false);
         }
-        match self.remove(names, directory.inode()).await? {
-            DirectoryRemoval::Done => {}
-            DirectoryRemoval::Kept if !is_implied => {
-                return self.mark_implied(&directory).await.map(|()| false);
-            }
-            DirectoryRemoval::Kept | DirectoryRemoval::Overtaken => return Ok(false),
+        if is_hidden_now {
+            return self.mark(&directory, vec![(IMPLIED.into(), KEPT.into())]).await.map(|()| false);
+        }
+        if self.remove(names, directory.inode()).await? != DirectoryRemoval::Done {
+            return Ok(false);
         }
         // The removal was unconditional, so the directory may have become an object after it was checked. If
         // so, create it again.
@@ -112,7 +111,11 @@ impl Bucket {
 
     /// Marks the directory as implied, so that it is not an object even while it is empty.
     pub(super) async fn mark_implied(&self, directory: &Directory) -> S3Result<()> {
-        let changes = AttributeChanges { set_xattrs: implied(), ..AttributeChanges::default() };
+        self.mark(directory, implied()).await
+    }
+
+    async fn mark(&self, directory: &Directory, set_xattrs: Xattrs) -> S3Result<()> {
+        let changes = AttributeChanges { set_xattrs, ..AttributeChanges::default() };
         if_found(self.caller.client.set_attributes_inode(directory.inode(), changes).await).map(drop)
     }
 

@@ -1,5 +1,7 @@
 //! Gives a file its key, in one step and only if the conditions of the request hold then (S3-2).
 
+use std::time::SystemTime;
+
 use bytes::Bytes;
 use eggs_client::key_versions::VersionId;
 use eggs_client::{Directory, FileWriter, InodeId, Metadata, Published, Replace};
@@ -112,9 +114,14 @@ impl Bucket {
             || acl(&new) != acl(&source.permissions())
     }
 
-    pub async fn writer(&self, place: &Place, size: u64) -> S3Result<FileWriter> {
+    /// Starts the file of an object. `date` is its modification time, if that is not the time of the upload.
+    pub async fn writer(&self, place: &Place, size: u64, date: Option<SystemTime>) -> S3Result<FileWriter> {
         let new = self.make_inheriting(&place.directory, &place.name, place.inherits_from.clone());
         let new = if place.is_private { new.mode(0o600) } else { new };
+        let new = match date {
+            Some(date) => new.modified(date),
+            None => new,
+        };
         let mut writer = new.size_hint(size).writer().await.s3()?;
         writer.may_move();
         Ok(writer)

@@ -129,7 +129,7 @@ impl Bucket {
     ) -> S3Result<Found> {
         let id = id.map(parse_id).transpose()?;
         let version = match Key::parse(key) {
-            Ok(key) => self.look_up(callers, &key, id, opens).await?,
+            Ok(key) => self.look_up_through_links(callers, &key, id, opens).await?,
             Err(_) => self.top().await.map(|_| VersionLookup::Missing)?,
         };
         match version {
@@ -137,6 +137,27 @@ impl Bucket {
             VersionLookup::Marker(marker) => Err(refusal(id, Some(&marker))),
             VersionLookup::Missing => Err(refusal(id, None)),
         }
+    }
+
+    /// Works like [`Bucket::look_up`], but follows symbolic links if the key has no object of its own.
+    async fn look_up_through_links(
+        &self,
+        callers: &Callers,
+        key: &Key,
+        id: Option<VersionId>,
+        opens: bool,
+    ) -> S3Result<VersionLookup> {
+        let searched = self.search(key, opens).await?;
+        if searched.found.is_none()
+            && searched.may_have_link
+            && let Some((target, since)) = Box::pin(self.linked_key(key)).await?
+            && let VersionLookup::Object(mut found) =
+                Box::pin(self.look_up(callers, &target, id, opens)).await?
+        {
+            found.object.metadata = modified::dated(found.object.metadata, since);
+            return Ok(VersionLookup::Object(found));
+        }
+        self.choose_version(callers, key, searched, id, opens).await
     }
 
     /// Looks up the version `id`, or else the newest one. For the current object, and for a key without
@@ -148,7 +169,18 @@ impl Bucket {
         id: Option<VersionId>,
         opens: bool,
     ) -> S3Result<VersionLookup> {
-        let KeySearchResult { found, is_versioned } = self.search(key, opens).await?;
+        let searched = self.search(key, opens).await?;
+        self.choose_version(callers, key, searched, id, opens).await
+    }
+
+    async fn choose_version(
+        &self,
+        callers: &Callers,
+        key: &Key,
+        KeySearchResult { found, is_versioned, .. }: KeySearchResult,
+        id: Option<VersionId>,
+        opens: bool,
+    ) -> S3Result<VersionLookup> {
         if let Some(mut found) = found.filter(|found| id.is_none_or(|id| id == found.id())) {
             if found.is_stand_in() {
                 Box::pin(self.show_original(&mut found, opens)).await?;

@@ -13,7 +13,7 @@ use eggs_s3_core::list::Shown;
 use s3s::dto::*;
 use s3s::{S3Error, S3Result, s3_error};
 
-use super::{FIRST_REGION, OperationContext, lock, page_size, uploads, versioning};
+use super::{FIRST_REGION, OperationContext, lock, page_size, policy, uploads, versioning};
 use crate::bucket::shown;
 use crate::error::{InS3 as _, if_found};
 
@@ -125,6 +125,7 @@ pub async fn location(
 
 pub async fn delete(call: &mut OperationContext, input: DeleteBucketInput) -> S3Result<DeleteBucketOutput> {
     let bucket = call.bucket(&input.bucket).await?;
+    Box::pin(policy::end_with_bucket(call, &bucket)).await?;
     Box::pin(clear(call, &bucket)).await?;
     remove(&call.caller.root, &bucket.name).await.map(|()| DeleteBucketOutput {})
 }

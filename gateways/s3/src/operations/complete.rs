@@ -9,8 +9,8 @@ use std::ops::Range;
 use eggs_client::{FileReader, FileWriter, InodeId, PieceLimits, Replace};
 use eggs_proto::limits::LENDERS_MAX;
 use eggs_s3_core::key::Key;
-use eggs_s3_core::parts;
 use eggs_s3_core::record::{Algorithm, Record, Sum, TAGS, is_metadata};
+use eggs_s3_core::{mtime, parts};
 use s3s::dto::*;
 use s3s::{S3Error, S3Result, s3_error};
 
@@ -84,7 +84,8 @@ async fn complete_once(
         input.multipart_upload.as_ref().and_then(|list| list.parts.as_deref()).unwrap_or_default(),
     )
     .await?;
-    let record = describe(call, input, &upload, &parts)?;
+    let date = mtime::stated(&upload.object.metadata.xattrs);
+    let record = Record { is_dated: date.is_some(), ..describe(call, input, &upload, &parts)? };
     room::check_object(&upload, record.of.0.saturating_sub(replaced_bytes)).await?;
     let ranges = open(call, &parts).await?;
     let answer = output(call, input, &record);
@@ -106,7 +107,7 @@ async fn complete_once(
         place.is_private = is_private;
         let written = async {
             let ranges = if borrows { grouped(&bucket, &upload, ranges).await? } else { ranges };
-            let mut writer = bucket.writer(&place, record.of.0).await?;
+            let mut writer = bucket.writer(&place, record.of.0, date).await?;
             writer.limit_spans(span_limit);
             let mut writer = compose(writer, &upload, &ranges).await?;
             if writer.sum().await.s3()? != record.of {

@@ -7,8 +7,8 @@ use std::time::SystemTime;
 use eggs_client::{Directory, FileReader, PieceLimits};
 use eggs_s3_core::conditions::Conditions;
 use eggs_s3_core::key::Key;
-use eggs_s3_core::parts;
 use eggs_s3_core::record::{self, Algorithm, Record, TAGS, Xattrs};
+use eggs_s3_core::{mtime, parts};
 use eggs_transfer::{Reserved, download};
 use s3s::dto::*;
 use s3s::{S3ErrorCode, S3Result, s3_error};
@@ -97,24 +97,36 @@ fn replaces(call: &OperationContext, directive: &str) -> S3Result<bool> {
     }
 }
 
-/// Returns the record and all attributes of a copy. They come from its source, unless the request replaces
-/// them.
+/// The properties of a copy, apart from its contents.
+struct CopyProperties {
+    record: Record,
+    /// All attributes, including the record.
+    xattrs: Xattrs,
+    date: Option<SystemTime>,
+    /// Whether the copy replaces its own source, and so keeps the permissions that the source has.
+    is_in_place: bool,
+}
+
+/// Returns the properties of a copy. They come from its source, unless the request replaces them.
 async fn properties(
     call: &OperationContext,
     object: &Object,
     reader: Option<&FileReader>,
     new_metadata: Option<Metadata>,
     algorithm: Option<Algorithm>,
-) -> S3Result<(Record, Xattrs)> {
+) -> S3Result<CopyProperties> {
     let mut record = Record { upload: None, ..object.record.clone() };
     let kept =
         |is_kept: fn(&[u8]) -> bool| object.xattrs().into_iter().filter(move |(name, _)| is_kept(name));
     let mut xattrs = kept(record::is_metadata).collect::<Vec<_>>();
+    let mut date = object.date();
     if let Some(metadata) = new_metadata {
         record.headers = Record::with_headers(|name| call.header(name)).s3()?.headers;
         record.version = record::RecordFormatVersion::default();
         xattrs = record::user_xattrs(metadata).s3()?;
+        date = mtime::stated(&xattrs);
     }
+    record.is_dated = date.is_some();
     if replaces(call, "x-amz-tagging-directive")? {
         xattrs.extend(tags::in_header(call)?);
     } else {
@@ -125,7 +137,7 @@ async fn properties(
         record.part_sums = Vec::new();
     }
     xattrs.push(record.to_xattr());
-    Ok((record, xattrs))
+    Ok(CopyProperties { record, xattrs, date, is_in_place: false })
 }
 
 pub async fn object(call: &mut OperationContext, input: CopyObjectInput) -> S3Result<CopyObjectOutput> {
@@ -138,9 +150,10 @@ pub async fn object(call: &mut OperationContext, input: CopyObjectInput) -> S3Re
     let has_new_metadata = replaces(call, "x-amz-metadata-directive")?;
     let new_metadata = has_new_metadata.then(|| input.metadata.unwrap_or_default());
     let algorithm = Claims::of(&call.headers)?.algorithm;
-    let (record, xattrs) = properties(call, &object, reader.as_ref(), new_metadata, algorithm).await?;
+    let mut new = properties(call, &object, reader.as_ref(), new_metadata, algorithm).await?;
+    let record = new.record.clone();
 
-    let is_itself = matches!(&input.copy_source, CopySource::Bucket { bucket, key, .. } if source_bucket(call, bucket) == input.bucket && **key == input.key);
+    let is_itself = matches!(&input.copy_source, CopySource::Bucket { bucket, key, .. } if source_bucket(call, bucket) == input.bucket && key.trim_start_matches('/') == input.key);
     // Under versioning, a copy onto itself is a new version. That is how programs restore an old one.
     let makes_version = name.is_some() && bucket.versioned(&directory).is_some();
     let restores =
@@ -153,15 +166,23 @@ pub async fn object(call: &mut OperationContext, input: CopyObjectInput) -> S3Re
     if key.file.is_none() {
         lock::refuse_for_directory(call)?;
     }
-    if is_itself && !makes_version {
+    new.is_in_place = is_itself && !makes_version;
+    // A change of attributes updates `Last-Modified` and the age for expiry through the modification time. A
+    // copy with a date of its own therefore needs a new file.
+    if new.is_in_place && (new.date.is_none() || name.is_none()) {
         // This rejects any requested lock, because there is no versioning here.
         lock::asked(call, &directory)?;
         conditions.allow_write(Some(&record.etag)).s3()?;
-        bucket.replace_xattrs(&object.metadata, xattrs).await?;
+        bucket.replace_xattrs(&object.metadata, new.xattrs).await?;
     } else if key.file.is_none() && size == 0 && !conditions.limit_writes() {
-        bucket.put_directory(&key.directories, xattrs).await?;
+        bucket.put_directory(&key.directories, new.xattrs).await?;
     } else {
-        let written = Box::pin(write(call, &bucket, &key, reader.as_ref(), xattrs)).await?;
+        if new.is_in_place {
+            let hidden = object.xattrs().into_iter().filter(record::is_hidden_metadata);
+            let hidden = hidden.filter(|(name, _)| new.xattrs.iter().all(|(given, _)| given != name));
+            new.xattrs.extend(hidden.collect::<Vec<_>>());
+        }
+        let written = Box::pin(write(call, &bucket, &key, reader.as_ref(), new)).await?;
         version_id = versioning::id_of_upload(written.id);
         expiration = lifecycle::of_written(&bucket, &input.key, &written).await;
     }
@@ -189,12 +210,13 @@ async fn write(
     bucket: &Bucket,
     key: &Key,
     source: Option<&FileReader>,
-    xattrs: Xattrs,
+    new: CopyProperties,
 ) -> S3Result<Written> {
     let size = source.map_or(0, FileReader::size);
     let conditions = call.conditions("");
     let mut place = bucket.place(key, &conditions, true).await?;
-    place.is_private = source.is_some_and(|source| bucket.would_widen(&place, source.metadata()));
+    place.is_private =
+        !new.is_in_place && source.is_some_and(|source| bucket.would_widen(&place, source.metadata()));
     let mut asked = None;
     let mut reserved = None;
     let written = async {
@@ -209,12 +231,12 @@ async fn write(
             ));
         }
         let (_, span_limit) = reserved.insert(reserve(call, &place.directory, borrows, size).await?);
-        let mut writer = bucket.writer(&place, size).await?;
+        let mut writer = bucket.writer(&place, size, new.date).await?;
         writer.limit_spans(*span_limit);
         if let Some(source) = source {
             writer.write_range(source, 0..size, &mut drop).await.s3()?;
         }
-        writer.add_xattrs(xattrs);
+        writer.add_xattrs(new.xattrs);
         Ok(writer)
     };
     let written = written.await;

@@ -141,7 +141,7 @@ fn describe(
         call.set_header("x-amz-checksum-type", kind);
     }
     let range = range.unwrap_or(0..size);
-    let (metadata, missing) = record::metadata(&object.xattrs());
+    let (metadata, missing) = object.dated_metadata();
     call.set_header("accept-ranges", "bytes");
     call.set_header("content-length", &(range.end - range.start).to_string());
     for (name, count) in [

@@ -5,8 +5,8 @@ use bytes::Bytes;
 use eggs_client::{Directory, FileWriter, InodeId, Replace};
 use eggs_s3_core::chunks::SIGNED_BYTES_MAX;
 use eggs_s3_core::key::Key;
-use eggs_s3_core::parts;
 use eggs_s3_core::record::{self, Record, Sum, Xattrs};
+use eggs_s3_core::{mtime, parts};
 use eggs_transfer::Reserved;
 use futures_util::StreamExt as _;
 use s3s::dto::*;
@@ -66,8 +66,10 @@ pub async fn object(call: &mut OperationContext, input: PutObjectInput) -> S3Res
         if !place.is_complete && size > span_limit {
             place = bucket.place(&key, &conditions, true).await?;
         }
+        let date = mtime::stated(&xattrs);
+        record.is_dated = date.is_some();
         let written = async {
-            let mut writer = bucket.writer(&place, size).await?;
+            let mut writer = bucket.writer(&place, size, date).await?;
             writer.limit_spans(span_limit);
             let sums = receive(call, input.body, &claims, Some(&mut writer)).await?;
             record.of = writer.sum().await.s3()?;

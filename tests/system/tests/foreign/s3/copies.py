@@ -305,7 +305,7 @@ def test_rsync_in_place_brings_no_notes_back(bucket, names):
     os.utime(local, ns=(doors.LONG_AGO_NS, doors.LONG_AGO_NS))
     run("rsync", "-aX", "--inplace", local, mounted(path))
     assert mounted(path).read_bytes() == b"limit=999"
-    assert s3.head_object(**object_at(path))["Metadata"] == {"own": "mine"}
+    assert s3.head_object(**object_at(path))["Metadata"] == {"own": "mine", "mtime": "1000000000.123456789"}
     s3.copy_object(**object_at(path), CopySource=object_at(path), MetadataDirective="REPLACE", Metadata={"new": "1"})
     assert s3.head_object(**object_at(path))["Metadata"] == {"new": "1"}
 

@@ -14,6 +14,7 @@ import stat
 import struct
 import subprocess
 import zlib
+from decimal import Decimal
 from pathlib import Path
 
 import requests
@@ -98,7 +99,8 @@ def describe(contents):
     headers = dict(zip(HEADERS, ["no-cache", f"inline; filename={mark}", "gzip", "de", "Sun, 01 Jan 2040 00:00:00 GMT"]))
     noted = {"md5chksum": md5(contents), "mtime": "1500000000.5", "iv": mark}
     arguments = {"ContentType": f"image/x-{mark}", "Metadata": noted, "Tagging": f"mark={mark}", "ChecksumAlgorithm": "SHA256"}
-    properties = {"type": f"image/x-{mark}", "headers": headers, "metadata": noted, "tags": {"mark": mark}}
+    properties = {"type": f"image/x-{mark}", "headers": headers, "tags": {"mark": mark}, "mtime": 1_500_000_000_500_000_000}
+    properties["metadata"] = of_user_attributes(noted)["metadata"]
     return arguments | headers, properties | {"etag": md5(contents), "checksum": sha256(contents)}
 
 
@@ -171,6 +173,7 @@ def eggsctl_put(path, contents):
 def eggsctl_cp(path, contents):
     properties = s3_put(f"{path}.source", contents)
     eggsctl(f"cp {path}.source {path}")
+    del properties["mtime"]
     return properties
 
 
@@ -188,7 +191,7 @@ def eggsctl_import(path, contents):
     directory, name = os.path.split(path)
     minio.put_object(Bucket="eggs", Key=f"{prefix}/{name}", Body=contents, **arguments)
     eggsctl(f"sync s3://eggs/{prefix} eggs:{directory}")
-    return properties | {"mtime": 1_500_000_000_500_000_000, "source etag": md5(contents)}
+    return properties | {"source etag": md5(contents)}
 
 
 def s3_put(path, contents):
@@ -239,7 +242,8 @@ def acl_text(value):
 
 
 def of_user_attributes(attributes):
-    noted = {name: value for name, value in attributes.items() if name in NOTED}
+    """S3 shows the date of every file as the metadata `mtime`, so that is compared in the row of the date."""
+    noted = {name: value for name, value in attributes.items() if name in NOTED - {"mtime"}}
     return {"metadata": noted, "xattrs": {name: value for name, value in attributes.items() if name not in NOTED}}
 
 
@@ -279,7 +283,8 @@ def read_by_eggsctl(path):
 def read_by_s3(path, client=s3):
     answer = client.get_object(**object_at(path), ChecksumMode="ENABLED")
     answer["Expires"] = answer.get("ExpiresString")
-    return of_user_attributes(answer["Metadata"]) | {
+    date = {"mtime": int(Decimal(text) * 10**9) for name, text in answer["Metadata"].items() if name == "mtime"}
+    return of_user_attributes(answer["Metadata"]) | date | {
         "contents": md5(answer["Body"].read()),
         "size": answer["ContentLength"],
         "type": answer["ContentType"],

@@ -5,6 +5,7 @@ import random
 import re
 import time
 from pathlib import Path
+from unittest.mock import ANY
 
 import requests
 from conftest import MIB, Bucket, eggsctl, refused, until
@@ -40,7 +41,7 @@ def test_an_object_is_a_file(bucket):
         os.setxattr(mounted / name, "user.sha256", b"mine")
         with open(mounted / name, "ab") as file:
             file.write(b"more")
-        assert bucket.head_object(Key=f"a/{name}")["Metadata"] == {"sha256": "mine"}
+        assert bucket.head_object(Key=f"a/{name}")["Metadata"] == {"sha256": "mine", "mtime": ANY}
 
 
 def test_a_file_is_an_object(s3):
@@ -52,12 +53,11 @@ def test_a_file_is_an_object(s3):
     eggsctl("put - /made-by-mount/put", b"by eggsctl")
     bucket = Bucket(s3, top.name)
     assert top.name in [entry["Name"] for entry in s3.list_buckets()["Buckets"]]
-    assert bucket.keys() == ["empty/", "put", "written"]
+    assert bucket.keys() == ["empty/", "link", "put", "written"]
     assert (bucket.get("written"), bucket.get("put")) == (DATA, b"by eggsctl")
     head = bucket.head_object(Key="written")
-    assert head["Metadata"] == {"colour": "red"}
-    with refused("NoSuchKey"):
-        bucket.get("link")
+    assert head["Metadata"] == {"colour": "red", "mtime": ANY}
+    assert bucket.get("link") == DATA
     bucket.put("written", b"replaced", IfMatch=head["ETag"])
     assert eggsctl("cat /made-by-mount/written") == b"replaced"
 
@@ -88,7 +88,7 @@ def test_no_request_changes_what_is_no_object(s3):
         bucket.delete_object(Key=name)
         bucket.delete_object(Key=name, IfMatch="*")
         bucket.delete_objects(Delete={"Objects": [{"Key": name}, {"Key": f"{name}/"}]})
-    assert (bucket.keys(), eggsctl(f"ls -l {paths}")) == (["source"], before)
+    assert (bucket.keys(), eggsctl(f"ls -l {paths}")) == (["link", "source"], before)
     (top / "folder/below").mkdir(parents=True)
     os.setxattr(top / "folder", "user.binary", b"\0")
     bucket.put("folder/")

@@ -190,7 +190,7 @@ def test_presigned_urls(s3, bucket):
     assert bucket.get("a b/ü") == b"body"
 
 
-@pytest.mark.parametrize("key", ["a//b", "/a", "a/./b", "a/../b", "x" * 256, "a\x01", ".eggs-uploads/a"], ids=lambda key: key[:16])
+@pytest.mark.parametrize("key", ["a//b", "/../a", "a/./b", "a/../b", "x" * 256, "a\x01", ".eggs-uploads/a"], ids=lambda key: key[:16])
 def test_keys_that_are_no_paths_are_refused(bucket, key):
     with refused("InvalidArgument", "KeyTooLongError"):
         bucket.put(key, b"body")

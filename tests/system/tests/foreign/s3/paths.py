@@ -103,7 +103,7 @@ def test_an_object_is_always_there_while_it_changes_its_name(bucket):
     assert (names_in(bucket), bucket.get("a")) == (["a"], b"14")
 
 
-def test_a_tree_of_another_door_is_gone_after_one_delete(bucket):
+def test_a_tree_of_another_door_is_hidden_after_one_delete(bucket):
     top = f"/{bucket.name}"
     eggsctl(f"mkdir -p {top}/a/b/c {top}/a/empty/too {top}/d")
     for path in "a/b/c/f", "a/f", "d/f":
@@ -115,7 +115,9 @@ def test_a_tree_of_another_door_is_gone_after_one_delete(bucket):
     with pruning(bucket, "d/f"):
         bucket.delete_object(Key="d/f", IfMatch=bucket.head_object(Key="d/f")["ETag"])
     delete_all(bucket)
-    assert names_in(bucket) == []
+    assert (bucket.keys(), names_in(bucket)) == ([], ["a", "d"])
+    until(lambda: bucket.keys(Delimiter="/") == [])
+    bucket.delete_bucket()
 
 
 def test_a_prefix_that_another_door_has_emptied_is_not_listed(bucket):

@@ -56,6 +56,15 @@ fn objects_and_files_in_a_mount_show_the_same_data() {
 }
 
 #[test]
+fn objects_and_files_have_the_same_dates_folders_and_links() {
+    let cluster = Cluster::start();
+    let mount = MountedDirectory::start_by(&cluster.ctl, &cluster.path("mount"), "/", &[]);
+    passes(cluster.pytest().arg(beside("same_files.py")));
+    cluster.ctl.assert_clean();
+    mount.stop();
+}
+
+#[test]
 fn version_listings_work_with_boto3_rclone_and_s3fs() {
     let s3fs = std::env::var_os("EGGS_TEST_S3FS_PYTHON").expect("EGGS_TEST_S3FS_PYTHON names a Python");
     let cluster = Cluster::start().with_admin_key();
