@@ -19,7 +19,7 @@ epoch=${SOURCE_DATE_EPOCH:-$(date +%s)}
 version=$("$programs/eggsctl" --version | cut -d ' ' -f 2)
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
-mkdir -p "$work"/{archive,root/etc/eggsfs,root/usr/bin,root/var/lib/eggsfs}
+mkdir -p "$work"/{archive,root/data,root/etc/eggsfs,root/usr/bin,root/var/lib/eggsfs}
 
 sum() { sha256sum "$1" | cut -d ' ' -f 1; }
 
@@ -29,6 +29,9 @@ pack() { # owner, then the arguments of tar
 
 for program in eggs-host eggs-s3 eggs-csi eggsctl; do
     install -m 755 "$programs/$program" "$work/root/usr/bin/"
+done
+for name in minio server mc; do
+    install -m 755 "$(dirname "${BASH_SOURCE[0]}")/../container/minio.sh" "$work/root/usr/bin/$name"
 done
 
 if [[ -d $base ]]; then
@@ -51,7 +54,7 @@ add_line() { # file of the base, line
 add_line etc/passwd "eggsfs:x:$id:$id::/var/lib/eggsfs:/usr/sbin/nologin"
 add_line etc/group "eggsfs:x:$id:"
 # A new volume of Docker takes its owner from the directory that it covers.
-own=(etc/eggsfs var/lib/eggsfs)
+own=(data etc/eggsfs var/lib/eggsfs)
 pack 0 -C "$work/root" "${own[@]/#/--exclude=}" -cf "$work/programs.tar" etc usr var
 pack $id -C "$work/root" --mode=700 -rf "$work/programs.tar" "${own[@]}"
 

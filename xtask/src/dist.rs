@@ -84,6 +84,7 @@ mod tests {
             assert!(files.contains(&format!(" usr/bin/{program}")), "{files}");
             assert!(dockerfile.contains(program), "{program}");
         }
-        assert_eq!(files.matches("drwx------ 10001/10001").count(), 2, "{files}");
+        assert!(files.contains(" usr/bin/server"), "{files}");
+        assert_eq!(files.matches("drwx------ 10001/10001").count(), 3, "{files}");
     }
 }

@@ -54,6 +54,11 @@ pub const OF_SUITE: &[Need] = &[
         ],
     },
     Need {
+        description: "Linux 6.18 and loop devices",
+        probe: "exec 3<>/dev/loop-control; { echo 6.18; uname -r; } | sort -CV",
+        tests: &["^root::mount::syncing::"],
+    },
+    Need {
         description: "ext4 on a loop device",
         probe: "truncate -s 16M image; mkfs.ext4 -qF image; mkdir disk; unshare --mount mount -o loop image disk",
         tests: &[
@@ -150,6 +155,11 @@ pub const OF_SUITE: &[Need] = &[
         tests: &["^root::(chaos::mounts|mount::ends|mount::restarts)::"],
     },
     Need {
+        description: "exFAT through FUSE, and ext4, on loop devices",
+        probe: "truncate -s 16M image; mkfs.exfat image; mkfs.ext4 -qF image; command -v mount.exfat-fuse; losetup --find",
+        tests: &["^root::sync::spellings::"],
+    },
+    Need {
         description: "NTFS and FAT through FUSE",
         probe: "truncate -s 16M image; mkntfs -FQq image; mkfs.vfat image; command -v ntfs-3g; command -v fusefat",
         tests: &["^root::sync::.*without_owners"],
@@ -173,7 +183,7 @@ pub const OF_SUITE: &[Need] = &[
         description: "MinIO, Garage, Azurite and rclone",
         probe: "minio --version; garage --version; command -v azurite-blob; rclone version",
         tests: &[
-            "^foreign::cloud::(attributes|backups|compat|copies|encrypted|export|holds|janitors|needs|others|peers|reach|sync|tiers|versions)::",
+            "^foreign::cloud::(attributes|backups|compat|copies|credentials|encrypted|export|holds|janitors|needs|others|peers|reach|sync|tiers|versions)::",
             "^foreign::s3::(beside_minio|doors)::",
             "^foreign::manual::.*_(cloud|minio)_",
         ],
@@ -191,7 +201,7 @@ pub const OF_SUITE: &[Need] = &[
     Need {
         description: "MinIO's mc, and s3cmd",
         probe: "mc --version | grep MinIO; s3cmd --version",
-        tests: &["^foreign::cloud::versions::", "^foreign::s3::clients::command_line_clients"],
+        tests: &["^foreign::cloud::(credentials|versions)::", "^foreign::s3::clients::command_line_clients"],
     },
     Need {
         description: "s3fs",
@@ -219,7 +229,7 @@ pub const OF_SUITE: &[Need] = &[
         description: "faketime, and a Python with boto3 in EGGS_TEST_PYTHON",
         probe: r#"faketime -f +0 true; "${EGGS_TEST_PYTHON?}" -c 'import boto3, pytest'"#,
         tests: &[
-            "^foreign::s3::(beside_minio::|browsers::|clients::command_line_clients|crowd::|doors::|guard::|sdk::|suites::s3tests)",
+            "^foreign::s3::(beside_minio::|browsers::|clients::command_line_clients|crowd::|doors::|from_minio::|guard::|sdk::|suites::s3tests)",
         ],
     },
     Need {
@@ -233,6 +243,11 @@ pub const OF_SUITE: &[Need] = &[
         tests: &["^foreign::chromium::"],
     },
     Need { description: "Chromium", probe: "chromium --version", tests: &["^foreign::s3::browsers::"] },
+    Need {
+        description: "MinIO, mc, Chromium, and minio-py and django-storages in EGGS_TEST_PYTHON",
+        probe: r#"minio --version; mc --version; chromium --version; "${EGGS_TEST_PYTHON?}" -c 'import minio, storages'"#,
+        tests: &["^foreign::s3::from_minio::documented"],
+    },
     Need {
         description: "bash, zsh and fish",
         probe: "bash --version; zsh --version; fish --version",

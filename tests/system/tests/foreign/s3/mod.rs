@@ -11,6 +11,7 @@ mod clients;
 mod compat;
 mod crowd;
 mod doors;
+mod from_minio;
 mod guard;
 mod little_memory;
 mod model;

@@ -1,0 +1,106 @@
+#!/bin/sh
+# Lets a compose file that was written for MinIO run this image (docs/start/from-minio.md). The image installs this script under
+# three names: `minio` and `server` translate MinIO's command line and variables for `eggsctl up`, and `mc` is for health checks.
+set -eu
+
+note() { echo "eggsfs: $*" >&2; }
+fail() { note "$@" && exit 2; }
+
+case ${0##*/}:${1:-} in
+mc:ready) exec curl --fail --silent --show-error --noproxy '*' http://127.0.0.1:9000/minio/health/cluster ;;
+mc:*) fail "this image supports only \`mc ready\`: run mc from its own image" ;;
+server:*) ;;
+*:server) shift ;;
+*) fail "this image supports only \`minio server\`: use eggsctl for everything else" ;;
+esac
+
+address=${MINIO_ADDRESS:-:9000} certificates='' data=''
+while [ $# -gt 0 ]; do
+    case $1 in
+    --address=* | --console-address=* | --certs-dir=*) option=${1%%=*} value=${1#*=} ;;
+    --address | --console-address | --certs-dir | -S)
+        [ $# -gt 1 ] || fail "$1 needs a value"
+        option=$1 value=$2
+        shift
+        ;;
+    *) option=$1 value='' ;;
+    esac
+    shift
+    case $option in
+    --address) address=$value ;;
+    --certs-dir | -S) certificates=$value ;;
+    --console-address) note "ignoring $option: the dashboard replaces MinIO's console" ;;
+    --quiet | -q | --json | --anonymous | --compat | --no-compat) ;;
+    -*) fail "the option $option is not supported: run \`eggsctl up\` instead" ;;
+    *://* | *'{'*'...'*) fail "$option names several drives or hosts: run \`eggsctl up --disk\` or eggs-host instead" ;;
+    *)
+        [ -z "$data" ] || fail "only one data directory is supported: run \`eggsctl up --disk\` instead"
+        data=$option
+        ;;
+    esac
+done
+data=${data:-${MINIO_VOLUMES:-}}
+[ -n "$data" ] || fail "usage: server DIRECTORY [--address [HOST]:PORT]"
+case $address in
+:*) address=0.0.0.0$address ;;
+localhost:*) address=127.0.0.1:${address#*:} ;;
+esac
+
+# Starting with an empty cluster would look as if all objects were lost.
+[ ! -e "$data/.minio.sys" ] || fail "$data has MinIO's data, which EggsFS cannot open: use a new volume, and copy with \`eggsctl sync\`"
+if ! mkdir -p "$data" || [ ! -w "$data" ]; then
+    fail "the user $(id -u) cannot write to $data: change its owner, or run the container as root as MinIO does (user: \"0:0\")"
+fi
+
+# MinIO looks for a file with a relative name among Docker's secrets, and its image names files that usually do not exist.
+from_file_or() { # file, value
+    for file in "/run/secrets/$1" "$1"; do
+        if [ -f "$file" ]; then
+            cat "$file"
+            return
+        fi
+    done
+    [ -z "$1" ] || [ -n "$2" ] || fail "the file $1 does not exist"
+    printf %s "$2"
+}
+if [ -z "${EGGS_S3_ACCESS_KEY:-}${EGGS_S3_ACCESS_KEY_FILE:-}" ]; then
+    EGGS_S3_ACCESS_KEY=$(from_file_or "${MINIO_ROOT_USER_FILE:-${MINIO_ACCESS_KEY_FILE:-}}" "${MINIO_ROOT_USER:-${MINIO_ACCESS_KEY:-}}")
+    EGGS_S3_SECRET_KEY=$(from_file_or "${MINIO_ROOT_PASSWORD_FILE:-${MINIO_SECRET_KEY_FILE:-}}" "${MINIO_ROOT_PASSWORD:-${MINIO_SECRET_KEY:-}}")
+    if [ -z "$EGGS_S3_ACCESS_KEY$EGGS_S3_SECRET_KEY" ]; then
+        note "warning: using MinIO's default credentials minioadmin:minioadmin; set MINIO_ROOT_USER and MINIO_ROOT_PASSWORD"
+        EGGS_S3_ACCESS_KEY=minioadmin EGGS_S3_SECRET_KEY=minioadmin
+    fi
+    export EGGS_S3_ACCESS_KEY EGGS_S3_SECRET_KEY
+fi
+
+# Compose files create buckets with `mkdir /data/NAME`, or with the variable of Bitnami's image.
+buckets=${EGGS_S3_BUCKETS:-}
+for bucket in $(echo "${MINIO_DEFAULT_BUCKETS:-}" | tr ',;' '  '); do
+    case $bucket in *:none) ;; *:*) note "warning: ignoring the policy in $bucket: use \`mc anonymous set download\`" ;; esac
+    buckets=$buckets,${bucket%%:*}
+done
+for directory in "$data"/*/; do
+    bucket=$(basename "$directory")
+    echo "$bucket" | grep -Eq '^[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]$' || continue
+    [ -z "$(ls -A "$directory")" ] || note "warning: the files in $directory are not objects: copy them with \`eggsctl put -r\`"
+    buckets=$buckets,$bucket
+done
+export EGGS_S3_BUCKETS="$buckets"
+
+for name in $(env | sed -n 's/^\(MINIO_\(KMS\|IDENTITY\|NOTIFY\)_[A-Z0-9_]*\)=.*/\1/p'); do
+    note "warning: ignoring $name, because EggsFS does not have that feature"
+done
+
+set -- --closed --data "$data/.eggsfs" --s3 "$address"
+# MinIO allows every origin by default.
+set -- "$@" --s3-cors-origin "$(echo "${MINIO_API_CORS_ALLOW_ORIGIN:-*}" | tr -d ' ')"
+region=${MINIO_SITE_REGION:-${MINIO_REGION:-${MINIO_REGION_NAME:-}}}
+[ -z "$region" ] || set -- "$@" --s3-region "$region"
+[ -z "${MINIO_DOMAIN:-}" ] || set -- "$@" --s3-domain "$MINIO_DOMAIN"
+certificates=${certificates:-${HOME:-}/.minio/certs}
+if [ -f "$certificates/public.crt" ]; then
+    set -- "$@" --s3-tls-certificate "$certificates/public.crt" --s3-tls-key "$certificates/private.key"
+else
+    set -- "$@" --s3-plain
+fi
+exec eggsctl up "$@"
