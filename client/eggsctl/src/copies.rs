@@ -9,7 +9,7 @@ use crate::output::{Out, complain, count, size};
 /// " with -T".
 pub fn print_event(command: &str, event: Event<'_>, flags: &str) {
     let (path, words) = match event {
-        Event::Skipped(why) => return CommandFailure::from(why.clone()).print(command),
+        Event::Skipped(why) | Event::Warning(why) => return CommandFailure::from(why.clone()).print(command),
         Event::Retrying(why) => {
             return CommandFailure::refused(why.subject(), format_args!("{}; trying again", why.reason()))
                 .print(command);

@@ -236,6 +236,7 @@ fn advice(hint: &Hint) -> Option<&'static str> {
             "--yes makes it match the source, and keeps its files in a snapshot for 30 days"
         }
         Hint::Salvage => "`eggsctl get --salvage` saves what is readable",
+        Hint::ExcludeTheRest => "to copy only what --include matches, add --exclude '*' --include '*/'",
         Hint::FollowAfresh => "run the command again to make a new copy",
         _ => return None,
     })

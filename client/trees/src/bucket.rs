@@ -29,8 +29,9 @@ use tokio::sync::{OnceCell, Semaphore, SemaphorePermit};
 use self::left_out::LeftOutTally;
 use crate::path::stat_behind_links;
 use crate::run::OperationRun;
+use crate::sync::patterns::prefixes::TopPrefixes;
 use crate::{
-    About as _, ClusterPath, Error, Event, Hint, NotKept, Operation, Progress, Result, SyncChange,
+    About as _, ClusterPath, Error, Event, Hint, Location, NotKept, Operation, Progress, Result, SyncChange,
     SyncOptions, Synced, TreePath, Trees,
 };
 
@@ -60,9 +61,18 @@ impl Trees {
         options: &'a SyncOptions,
     ) -> Operation<'a, Synced> {
         Box::pin(async move {
-            let job = BucketSyncJob::new(self, source, BucketSyncDirection::Fetch, options);
+            let prefixes =
+                TopPrefixes::default().source_name(source.address().name()).in_cluster(destination);
+            let source_has = |name: String| async move {
+                let page = source.list(&format!("{name}/"), None).await;
+                page.is_ok_and(|page| !page.objects.is_empty() || !page.directories.is_empty())
+            };
+            let options = options.prepared(&prefixes, source_has).await;
+            let job = BucketSyncJob::new(self, source, BucketSyncDirection::Fetch, &options);
             let fetched = async {
+                options.check_includes(&job.run)?;
                 fetch::run(&job, destination).await?;
+                options.report_unmatched(&job.run)?;
                 fetch::report_extras(&job).await
             };
             job.finish(fetched.await)
@@ -78,10 +88,15 @@ impl Trees {
         options: &'a SyncOptions,
     ) -> Operation<'a, Synced> {
         Box::pin(async move {
-            let job = BucketSyncJob::new(self, destination, BucketSyncDirection::Send, options);
-            let view = self.client.at(options.at).with_whole_trees();
+            let view = &self.client.at(options.at).with_whole_trees();
+            let prefixes = TopPrefixes::default().source(&Location::Cluster(source.clone()));
+            let source_has =
+                |name: String| async move { view.stat(&source.join(name.as_bytes())).await.is_ok() };
+            let options = options.prepared(&prefixes, source_has).await;
+            let job = BucketSyncJob::new(self, destination, BucketSyncDirection::Send, &options);
             let sent = async {
-                let found = stat_behind_links(&view, source).await?;
+                options.check_includes(&job.run)?;
+                let found = stat_behind_links(view, source).await?;
                 if !found.is_directory() {
                     return Err(Error::refused(source, "is not a directory"));
                 }
@@ -99,7 +114,9 @@ impl Trees {
                         format_args!("the cluster itself writes to {taken}"),
                     ));
                 }
-                send::run(&job, (view.clone(), found.inode, source.into()), None, None, Arc::default()).await
+                send::run(&job, (view.clone(), found.inode, source.into()), None, None, Arc::default())
+                    .await?;
+                options.report_unmatched(&job.run)
             };
             job.finish(sent.await)
         })

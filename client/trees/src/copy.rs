@@ -378,6 +378,7 @@ impl PageVisitor for CopyTree {
     type State = TreeCopyDestination;
     const NEEDS_EVERY_DIRECTORY: bool = true;
     const LEAVES_OUT_PLACEHOLDERS: bool = true;
+    const REPORTS_MISSED_MOVES: bool = true;
 
     async fn enter(&self, node: &mut PagedDirectory<TreeCopyDestination>) -> Result {
         let to = &mut node.state;

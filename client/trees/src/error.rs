@@ -87,6 +87,8 @@ pub enum Hint {
     FollowAfresh,
     /// The file has lost data. [`CopyOptions::salvage`](crate::CopyOptions::salvage) copies the rest of it.
     Salvage,
+    /// To copy only the included names, exclude `*` and include `*/`.
+    ExcludeTheRest,
 }
 
 impl Error {

@@ -7,6 +7,7 @@
 
 pub(crate) mod files;
 mod large;
+mod operands;
 mod salvage;
 
 use std::ffi::OsStr;
@@ -14,10 +15,12 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use eggs_client::{Entry, Metadata, file_time};
 use eggs_proto::names;
 
 use crate::local::leftovers::{make_or_tidy, remove_leftovers};
+use crate::local::names::{LocalNames, SourceEntry};
 use crate::local::write::LocalFileAttributes;
 use crate::local::{NO_NAME, ShortPath};
 use crate::overlap::{CopyEnds, Direction};
@@ -36,6 +39,9 @@ impl Trees {
     /// `destination` has the same meaning as for [`Trees::put`]. If it is a device, pipe or link, the copy is
     /// written to it. A file appears when it is complete. Local files that are overwritten cannot be
     /// restored: see [`Event::Overwriting`].
+    ///
+    /// Names that the destination cannot tell apart are handled as in [`Trees::sync`]. An entry that is missed
+    /// because it moves during the copy is reported as refused.
     pub fn get<'a>(
         &'a self,
         sources: &'a [ClusterPath],
@@ -73,7 +79,7 @@ async fn get(
     let files = Vec::new();
     let trees = Vec::new();
     let mut plan = GetPlan { downloader, destination, is_directory, into, recursive, files, trees };
-    for source in sources {
+    for source in operands::without_collisions(downloader, sources, destination).await? {
         run.is_refused(plan.add(source).await)?;
     }
     let fetch = |(path, local): (ClusterPath, PathBuf)| async move {
@@ -127,6 +133,18 @@ pub(crate) struct Download {
     attributes: Option<LocalFileAttributes>,
     /// Whether the local directory already existed when it was entered, and its files may be replaced.
     may_overwrite: bool,
+    /// Set while the directory is being filled.
+    names: Option<Box<LocalNames<Entry>>>,
+}
+
+impl SourceEntry for Entry {
+    fn name(&self) -> &Bytes {
+        &self.name
+    }
+
+    fn is_directory(&self) -> bool {
+        self.target.is_directory()
+    }
 }
 
 impl GetPlan<'_> {
@@ -165,7 +183,8 @@ impl GetPlan<'_> {
         CopyEnds::new(&local, source, Direction::OutOfCluster).check(view).await?;
         let is_ours = self.into || !self.is_directory || is_half_filled(&local);
         let attributes = is_ours.then(|| LocalFileAttributes::of(&found));
-        let download = Download { source: source.clone(), local, attributes, may_overwrite: false };
+        let download =
+            Download { source: source.clone(), local, attributes, may_overwrite: false, names: None };
         self.trees.push(PagedDirectory::root(found.inode, source.into(), download));
         Ok(())
     }
@@ -198,21 +217,41 @@ impl PageVisitor for Downloader {
     type State = Download;
     const NEEDS_EVERY_DIRECTORY: bool = true;
     const LEAVES_OUT_PLACEHOLDERS: bool = true;
+    const REPORTS_MISSED_MOVES: bool = true;
 
     async fn enter(&self, node: &mut PagedDirectory<Download>) -> Result {
-        let Download { local, attributes, may_overwrite, .. } = &mut node.state;
+        let Download { local, attributes, may_overwrite, names, .. } = &mut node.state;
         let short = ShortPath::to(local).about(local.display())?;
         *may_overwrite = !self.no_clobber && short.path().is_dir();
         match attributes {
             Some(_) => make_or_tidy(short.path()).about(local.display())?,
             None => remove_leftovers(short.path()),
         }
+        *names = Some(Box::new(LocalNames::new(&self.transfer.run, local, self.write_mode())));
         Ok(())
     }
 
+    fn admit(&self, node: &mut PagedDirectory<Download>, page: Vec<Entry>) -> Result<Vec<Entry>> {
+        let mut valid = Vec::with_capacity(page.len());
+        for entry in page {
+            // Names become local paths, so an invalid one could escape the destination.
+            match names::validate(&entry.name) {
+                Ok(()) => valid.push(entry),
+                Err(error) => {
+                    self.transfer.run.tolerate(Error::refused(node.state.source.join(&entry.name), error))?;
+                }
+            }
+        }
+        let Some(names) = &mut node.state.names else { return Ok(valid) };
+        names.admit(valid)
+    }
+
+    fn release(&self, node: &mut PagedDirectory<Download>) -> Result<Vec<Entry>> {
+        let Some(names) = node.state.names.take() else { return Ok(Vec::new()) };
+        Ok(names.settle(|_| false)?.released.into_iter().map(|(entry, _)| entry).collect())
+    }
+
     fn below(&self, node: &PagedDirectory<Download>, entry: &Entry) -> Option<Download> {
-        // Skip an invalid name here, because `page` reports it.
-        names::validate(&entry.name).ok()?;
         Some(Download {
             source: node.state.source.join(&entry.name),
             local: node.state.local.join(OsStr::from_bytes(&entry.name)),
@@ -220,6 +259,7 @@ impl PageVisitor for Downloader {
                 entry.metadata.as_ref().map_or_else(LocalFileAttributes::usual, LocalFileAttributes::of),
             ),
             may_overwrite: false,
+            names: None,
         })
     }
 
@@ -227,24 +267,16 @@ impl PageVisitor for Downloader {
         let Download { source, local, may_overwrite, .. } = &node.state;
         let short = ShortPath::to(local).about(local.display())?;
         let mut files = Vec::with_capacity(entries.len());
-        let mut refused = false;
-        for entry in entries {
-            // Names become local paths, so an invalid one could escape the destination.
-            if let Err(error) = names::validate(&entry.name) {
-                self.transfer.run.tolerate(Error::refused(source.join(&entry.name), error))?;
-                refused = true;
-            } else if !entry.target.is_directory() {
-                if *may_overwrite {
-                    let name = OsStr::from_bytes(&entry.name);
-                    let file = short.path().join(name);
-                    report_overwriting(&self.transfer, &file, &local.join(name), entry.metadata.as_ref())?;
-                }
-                files.push(entry);
+        for entry in entries.into_iter().filter(|entry| !entry.target.is_directory()) {
+            if *may_overwrite {
+                let name = OsStr::from_bytes(&entry.name);
+                let file = short.path().join(name);
+                report_overwriting(&self.transfer, &file, &local.join(name), entry.metadata.as_ref())?;
             }
+            files.push(entry);
         }
         let listed = DownloadDirectory { path: source, inode: node.inode, local: short.path() };
-        refused |= self.get_files(listed, files).await?;
-        Ok(refused)
+        self.get_files(listed, files).await
     }
 
     /// Sets the directory's attributes after it has been filled, because its mode may forbid writing, and

@@ -1,9 +1,11 @@
 //! Local paths and files. Paths may have any length.
 
 pub(crate) mod leftovers;
+pub(crate) mod names;
 pub(crate) mod notes;
 pub(crate) mod partial;
 pub(crate) mod read;
+mod spelling;
 pub(crate) mod write;
 
 use std::borrow::Cow;
@@ -79,7 +81,19 @@ pub(crate) fn make_directory(local: &Path) -> std::io::Result<()> {
         Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {
             if local.symlink_metadata()?.is_dir() { Ok(()) } else { Err(Errno::NOTDIR.into()) }
         }
+        Err(error) if local.parent().is_some_and(Path::is_dir) => Err(explain_rejected_name(error)),
         made => made,
+    }
+}
+
+/// Rewords an error from creating a name in a directory that exists. File systems such as exFAT forbid some
+/// characters, and report that with misleading errors.
+pub(crate) fn explain_rejected_name(error: std::io::Error) -> std::io::Error {
+    match Errno::from_io_error(&error) {
+        Some(Errno::NOENT | Errno::INVAL | Errno::ILSEQ) => {
+            std::io::Error::new(error.kind(), "the file system does not accept this name")
+        }
+        _ => error,
     }
 }
 

@@ -76,6 +76,9 @@ pub enum Event<'a> {
     /// [`CopyOptions::salvage`](crate::CopyOptions::salvage) has written a copy of `size` bytes to `local`,
     /// with zeros in place of the `missing` ranges. [`Event::Refused`] follows.
     Salvaged { path: &'a crate::ClusterPath, local: &'a Path, size: u64, missing: &'a [Range<u64>] },
+    /// The arguments probably do not have the intended effect, for example because a pattern matched nothing.
+    /// This is not a failure.
+    Warning(&'a Error),
 }
 
 /// The change that a sync makes to a path.

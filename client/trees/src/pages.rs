@@ -10,6 +10,7 @@ use std::sync::Arc;
 use eggs_client::{Entry, View};
 use eggs_proto::InodeId;
 
+use crate::missed_moves::{self, MoveCheck};
 use crate::run::OperationRun;
 use crate::walk::{self, Entered, Visitor, with_attributes};
 use crate::{Error, Result, TreePath, placeholders};
@@ -43,9 +44,22 @@ pub(crate) trait PageVisitor: Send + Sync + 'static {
     /// reported as skipped. Unfinished S3 uploads are then omitted too.
     const LEAVES_OUT_PLACEHOLDERS: bool = false;
 
+    /// Whether the walk fails if it has missed entries because they were moved ([`missed_moves`]).
+    const REPORTS_MISSED_MOVES: bool = false;
+
     /// Called for each directory before its first page of entries is processed.
     fn enter(&self, _node: &mut PagedDirectory<Self::State>) -> impl Future<Output = Result> + Send {
         ready(Ok(()))
+    }
+
+    /// Returns the entries of a page that are visited now. The others are dropped or held back.
+    fn admit(&self, _node: &mut PagedDirectory<Self::State>, page: Vec<Entry>) -> Result<Vec<Entry>> {
+        Ok(page)
+    }
+
+    /// Called after the last page. Returns the entries that were held back, which are then visited too.
+    fn release(&self, _node: &mut PagedDirectory<Self::State>) -> Result<Vec<Entry>> {
+        Ok(Vec::new())
     }
 
     /// Returns the state for a subdirectory of `node`, or `None` to skip it.
@@ -78,8 +92,11 @@ pub(crate) async fn visit<V: PageVisitor>(
     roots: Vec<PagedDirectory<V::State>>,
     run: &OperationRun,
 ) -> Result {
-    let pager = Pager { visitor, view: view.clone(), run: run.clone() };
-    walk::visit(Arc::new(pager), roots, run).await
+    let moves = MoveCheck::new(view).filter(|_| V::REPORTS_MISSED_MOVES);
+    let pager = Arc::new(Pager { visitor, view: view.clone(), run: run.clone(), moves });
+    walk::visit(pager.clone(), roots, run).await?;
+    let Some(moves) = &pager.moves else { return Ok(()) };
+    missed_moves::report(run, Box::pin(moves.finish(run)).await?)
 }
 
 /// Returns whether a missing directory is skipped, as if it had been removed before the walk. A missing
@@ -93,6 +110,7 @@ struct Pager<V> {
     visitor: Arc<V>,
     view: View,
     run: OperationRun,
+    moves: Option<MoveCheck>,
 }
 
 impl<V: PageVisitor> Pager<V> {
@@ -108,6 +126,17 @@ impl<V: PageVisitor> Pager<V> {
             state,
         })
     }
+
+    async fn visit_page(
+        &self,
+        node: &PagedDirectory<V::State>,
+        page: Vec<Entry>,
+        entered: &mut Entered<PagedDirectory<V::State>>,
+    ) -> Result {
+        entered.children.extend(page.iter().filter_map(|entry| self.child(node, entry)));
+        entered.broken |= self.visitor.page(node, page).await?;
+        Ok(())
+    }
 }
 
 impl<V: PageVisitor> Visitor for Pager<V> {
@@ -115,27 +144,39 @@ impl<V: PageVisitor> Visitor for Pager<V> {
 
     async fn enter(&self, node: &mut Self::Node, entered: &mut Entered<Self::Node>) -> Result {
         self.visitor.enter(node).await?;
+        if let Some(moves) = &self.moves {
+            moves.note_directory(node.inode, &node.path);
+        }
         let may_vanish = skips_vanished::<V>(&self.view, node);
         let mut listing = self.view.list_inode(node.inode, with_attributes());
         loop {
             let mut page = match listing.next_page().await {
                 Ok(Some(page)) => page,
-                Ok(None) => return Ok(()),
+                Ok(None) => break,
                 Err(error) if may_vanish && error.is_not_found() => return Ok(()),
                 Err(error) => {
                     let error = self.visitor.not_listed(&node.path, Error::of(&node.path, error));
-                    return self.run.listing_failed(&listing, error, &mut entered.broken);
+                    self.run.listing_failed(&listing, error, &mut entered.broken)?;
+                    break;
                 }
             };
+            if let Some(moves) = &self.moves {
+                moves.note_entries(page.iter().map(|entry| entry.target));
+            }
             if V::LEAVES_OUT_PLACEHOLDERS {
                 page.retain(|entry| !placeholders::is_uploads(&entry.name, entry.target.is_directory()));
                 for entry in page.extract_if(.., |entry| listing.is_placeholder(entry.target)) {
                     placeholders::report_left_out(&self.run, node.path.join(&entry.name))?;
                 }
             }
-            entered.children.extend(page.iter().filter_map(|entry| self.child(node, entry)));
-            entered.broken |= self.visitor.page(node, page).await?;
+            let page = self.visitor.admit(node, page)?;
+            self.visit_page(node, page, entered).await?;
         }
+        let released = self.visitor.release(node)?;
+        if !released.is_empty() {
+            Box::pin(self.visit_page(node, released, entered)).await?;
+        }
+        Ok(())
     }
 
     async fn leave(&self, node: &Self::Node, _: bool) -> Result {

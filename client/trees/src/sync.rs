@@ -11,8 +11,10 @@ pub(crate) mod earlier;
 pub(crate) mod ends;
 mod lookalike;
 pub(crate) mod options;
+pub(crate) mod patterns;
 mod repair;
 mod rollback;
+mod spellings;
 mod visit;
 
 use std::sync::Arc;
@@ -25,6 +27,7 @@ use parking_lot::Mutex;
 
 use self::ends::WriteEnd;
 use crate::local::write::is_root;
+use crate::missed_moves::{self, MoveCheck};
 use crate::run::OperationRun;
 use crate::transfer::Transfer;
 use crate::xattrs::MirroredXattrs;
@@ -35,7 +38,11 @@ use copier::Copier;
 use earlier::PreviousSync;
 use ends::{Location, ReadEnd};
 use options::SyncOptions;
+use patterns::prefixes::TopPrefixes;
 use visit::{SyncDirectory, SyncTree};
+
+/// Maximum number of additional walks for entries that were moved while the source was being read.
+const CATCH_UP_WALKS_MAX: usize = 2;
 
 /// Summary of what [`Trees::sync`] has done, or would do in a dry run.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -65,6 +72,10 @@ impl Trees {
     /// `destination` and its ancestors are created if they are missing. If it ends with `/`, the source is
     /// copied into it under its own name. If a mount of the cluster leads from one of the two into the other,
     /// nothing is copied.
+    ///
+    /// A local destination may treat several spellings as one name. An entry that the source has in another
+    /// spelling is then renamed, and names of the source that collide are refused. If entries of a source in
+    /// the cluster are missed because they move during the sync, the source is compared again.
     pub fn sync<'a>(
         &'a self,
         source: &'a Location,
@@ -166,6 +177,9 @@ async fn sync(
         from.check_whole(view.client()).await?;
     }
     let destination = destination.for_source(source)?;
+    let prefixes = TopPrefixes::default().source(source).absolute(&destination);
+    let options = &options.prepared(&prefixes, |name| from.has(&view, name)).await;
+    options.check_includes(run)?;
     let is_rollback = remote.is_none() && rollback::is_rollback(source, &destination, options.at);
     let mirrored = match (&remote, source) {
         (Some(remote), _) => remote.mirrored,
@@ -187,6 +201,8 @@ async fn sync(
         options: options.clone(),
         copier,
         device,
+        local_destination: if let Location::Local(path) = destination { Some(path) } else { None },
+        moves: MoveCheck::new(&view).filter(|_| matches!(source, Location::Cluster(_)) && !options.dry_run),
         is_rollback,
         earlier: remote.and_then(|remote| remote.earlier),
         summary: Mutex::new(Synced { has_started: true, ..Synced::default() }),
@@ -200,7 +216,7 @@ async fn sync(
     let (counted, copied) = (*syncer.summary.lock(), *transfer.summary());
     let Copied { files, bytes, .. } = if options.dry_run { counted.copied } else { copied };
     *summary = Synced { copied: Copied { files, bytes, ..copied }, ..counted };
-    result
+    result.and_then(|()| options.report_unmatched(run))
 }
 
 async fn copy_and_remove(syncer: &Arc<SyncTree>, root: SyncDirectory) -> Result {
@@ -235,7 +251,8 @@ async fn copy_and_remove(syncer: &Arc<SyncTree>, root: SyncDirectory) -> Result 
         syncer.summary.lock().same_files = 0;
         copy(syncer, &root).await?;
     } else if syncer.in_the_way.load(Relaxed) {
-        visit_again(syncer, root).await?;
+        visit_again(syncer, root.clone()).await?;
+        catch_up(syncer, &root).await?;
     }
     Ok(())
 }
@@ -297,7 +314,25 @@ async fn copy(syncer: &Arc<SyncTree>, root: &SyncDirectory) -> Result {
         syncer.removals.lock().clear();
         visit_again(syncer, SyncDirectory { is_same: false, ..root.clone() }).await?;
     }
-    Ok(())
+    catch_up(syncer, root).await
+}
+
+/// Repeats the walk if it has missed entries because they were moved. Their old names would otherwise be
+/// removed from the destination, and their new names would not be copied.
+async fn catch_up(syncer: &Arc<SyncTree>, root: &SyncDirectory) -> Result {
+    let (Some(moves), ReadEnd::Cluster(_, top)) = (&syncer.moves, &root.from) else { return Ok(()) };
+    let run = &syncer.copier.transfer.run;
+    let mut missed = moves.finish(run).await?;
+    for _ in 0..CATCH_UP_WALKS_MAX {
+        if missed.is_empty() {
+            break;
+        }
+        syncer.removals.lock().clear();
+        visit_again(syncer, SyncDirectory { is_same: false, ..root.clone() }).await?;
+        missed = moves.finish(run).await?;
+    }
+    let top = top.to_string();
+    missed_moves::report(run, missed.iter().map(|path| format!("{}{path}", top.trim_end_matches('/'))))
 }
 
 async fn visit_again(syncer: &Arc<SyncTree>, root: SyncDirectory) -> Result {

@@ -38,6 +38,7 @@ pub type Variable = (&'static str, &'static str);
 const SIZES: &[(&str, &[Variable])] = &[
     ("^planted_bugs_are_caught", &[("EGGS_TEST_STRIDE", "1")]),
     ("^without_faults_every_client", &[("EGGS_TEST_ROUNDS", "3")]),
+    ("^root::sync::spellings::random_trees", &[("EGGS_TEST_ROUNDS", "60")]),
     ("^explore::every_pair", &[("EGGS_EXPLORE", "crashes")]),
     (
         "^protocol::invariants_hold_(for_transaction_pairs|for_.*_with_a_concurrent_transaction|for_three|while_a_replaced)",

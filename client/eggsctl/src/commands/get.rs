@@ -30,6 +30,9 @@ use crate::{copies, progress};
 /// Local files with the same names are overwritten, and cannot be restored. With -r, overwritten files that
 /// differ in size or time are listed, and the rest are only counted.
 ///
+/// If DST ignores case or other differences between names, names that collide are reported and left out, and
+/// the exit code is 1.
+///
 /// If the copy is interrupted, run the same command again: files of 64 MiB or more resume where they stopped.
 #[derive(Debug, Args)]
 pub struct GetArgs {

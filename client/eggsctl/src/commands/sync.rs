@@ -3,8 +3,10 @@
 mod follow;
 
 use std::ffi::{OsStr, OsString};
+use std::fs::File;
+use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
@@ -23,6 +25,9 @@ use crate::{copies, progress};
 /// files.
 const SOURCE_CLOSE_MAX: Duration = Duration::from_secs(5);
 
+/// Maximum size of a file of patterns. A larger file was probably given by mistake.
+const PATTERN_FILE_BYTES_MAX: u64 = 4 << 20;
+
 /// Synchronize a directory with another one: copy what differs
 ///
 /// `eggs:/path` is a path in the cluster; paths that begin with s3://, az:// or gs:// are in buckets, whose
@@ -36,6 +41,9 @@ const SOURCE_CLOSE_MAX: Duration = Duration::from_secs(5);
 /// that are replaced or removed in the cluster can be restored.
 ///
 /// A file in the cluster is also copied again if the cluster knows that it has lost data.
+///
+/// If a local DST ignores case or other differences between names, names that collide are reported and left
+/// out, and the exit code is 1.
 ///
 /// If the sync is interrupted, run the same command again: files of 64 MiB or more resume where they stopped.
 ///
@@ -55,11 +63,16 @@ pub struct SyncArgs {
     #[arg(short, long)]
     checksum: bool,
     /// Neither copy nor remove matching entries; can be repeated. A pattern with a `/` matches the path below
-    /// SRC, and other patterns match names. A pattern that ends with a `/` matches directories
+    /// SRC, and can begin with `./` or with SRC itself. Other patterns match names. A pattern that ends with a
+    /// `/` matches directories. A pattern that matches nothing gets a warning
     #[arg(long, value_name = "PATTERN")]
     exclude: Vec<SyncPattern>,
-    /// Copy names that match, even if --exclude matches them, too; can be repeated. Excluded directories are
-    /// not searched
+    /// Exclude the patterns in this file, or in standard input for `-`; can be repeated. The file can be a
+    /// .gitignore, or an exclusion file of rsync or restic
+    #[arg(long, value_name = "FILE")]
+    exclude_from: Vec<PathBuf>,
+    /// Copy names that match, even if they are excluded; can be repeated. Excluded directories are not
+    /// searched. To copy only these names, add --exclude '*' --include '*/'
     #[arg(long, value_name = "PATTERN")]
     include: Vec<SyncPattern>,
     /// Neither read nor change other file systems that are mounted below the local directory. The mountpoints
@@ -77,7 +90,7 @@ pub struct SyncArgs {
     source_login: Option<PathBuf>,
     /// Keep DST, in this cluster, in sync with SRC until interrupted. Implies --delete. With --json, each
     /// round prints one line
-    #[arg(long, requires = "source_login", conflicts_with_all = ["checksum", "exclude", "include", "dry_run", "at"])]
+    #[arg(long, requires = "source_login", conflicts_with_all = ["checksum", "exclude", "exclude_from", "include", "dry_run", "at"])]
     follow: bool,
     /// The interval at which --follow checks SRC for changes [default: 10s]
     #[arg(long, value_name = "TIME", requires = "follow", value_parser = times::typed_duration)]
@@ -137,8 +150,9 @@ impl SyncArgs {
     pub async fn run(self, context: &CommandContext) -> Outcome {
         let source = Location::typed(&self.source)?;
         let destination = Location::typed(&self.destination)?;
+        let options = self.options()?;
         let Some(file) = &self.source_login else {
-            return self.once(context, context.client().await?, source, destination).await;
+            return self.once(context, context.client().await?, source, destination, options).await;
         };
         let usage = |what| {
             Err(CommandFailure::Usage(format!("{what} must be a path in a cluster, as in eggs:/path")))
@@ -153,9 +167,25 @@ impl SyncArgs {
             return self.follow(context, connection, from, to).await;
         }
         let reader = context.with_waiting_message(&addresses, timeout, connection.connect()).await?;
-        let outcome = self.once(context, &reader, source, destination).await;
+        let outcome = self.once(context, &reader, source, destination, options).await;
         let _ = tokio::time::timeout(SOURCE_CLOSE_MAX, reader.close()).await;
         outcome
+    }
+
+    fn options(&self) -> Outcome<SyncOptions> {
+        let mut options = SyncOptions::new()
+            .delete(self.delete)
+            .checksum(self.checksum)
+            .one_file_system(self.one_file_system)
+            .dry_run(self.dry_run)
+            .bytes_per_second(self.bwlimit);
+        // The files come first, so that their exceptions do not cancel --exclude.
+        for file in &self.exclude_from {
+            let contents = read_patterns(file).map_err(|error| CommandFailure::io(file.display(), &error))?;
+            options = options.exclude_from(&file.to_string_lossy(), &contents)?;
+        }
+        let options = self.exclude.iter().cloned().fold(options, SyncOptions::exclude);
+        Ok(self.include.iter().cloned().fold(options, SyncOptions::include))
     }
 
     /// Runs a single sync. If the source is in a cluster, `reader` is the client that reads it.
@@ -165,6 +195,7 @@ impl SyncArgs {
         reader: &Client,
         source: Location,
         destination: Location,
+        options: SyncOptions,
     ) -> Outcome {
         let read = if let Location::Cluster(path) = &source { std::slice::from_ref(path) } else { &[] };
         let view = reader.at(self.at.time(reader, read).await?).with_whole_trees();
@@ -172,15 +203,7 @@ impl SyncArgs {
         let client = if is_between_clusters { context.client().await? } else { reader };
         let source = expand(source, &view).await?;
         let buckets = (self.bucket(&self.source, None)?, self.bucket(&self.destination, Some(&source))?);
-        let options = SyncOptions::new()
-            .delete(self.delete)
-            .checksum(self.checksum)
-            .one_file_system(self.one_file_system)
-            .dry_run(self.dry_run)
-            .bytes_per_second(self.bwlimit)
-            .at(view.time());
-        let options = self.exclude.iter().cloned().fold(options, SyncOptions::exclude);
-        let options = self.include.iter().cloned().fold(options, SyncOptions::include);
+        let options = options.at(view.time());
         let (progress, shown) = progress::start();
         let trees = context.printing(client, print_plan);
         let trees = trees.progress(&progress);
@@ -252,6 +275,16 @@ impl SyncArgs {
             ))
         }
     }
+}
+
+fn read_patterns(file: &Path) -> io::Result<Vec<u8>> {
+    let input: Box<dyn Read> =
+        if file.as_os_str() == "-" { Box::new(io::stdin()) } else { Box::new(File::open(file)?) };
+    let mut contents = Vec::new();
+    if input.take(PATTERN_FILE_BYTES_MAX + 1).read_to_end(&mut contents)? as u64 > PATTERN_FILE_BYTES_MAX {
+        return Err(io::ErrorKind::FileTooLarge.into());
+    }
+    Ok(contents)
 }
 
 /// Expands a pattern in the source. Fails if several paths match, because the destination can mirror only one

@@ -14,6 +14,7 @@ use tokio::task::JoinHandle;
 
 use super::large::{fetch_error, fetch_resumable};
 use crate::local::behind_links;
+use crate::local::names::WriteMode;
 use crate::local::partial::Partial;
 use crate::local::write::{LocalFileAttributes, check_replaceable, make_link, make_special_file};
 use crate::transfer::hard_links::{CopyName, LinkedFile};
@@ -77,6 +78,10 @@ impl Downloader {
         };
         broken |= self.transfer.run.each(others, get).await?;
         Ok(broken)
+    }
+
+    pub(crate) fn write_mode(&self) -> WriteMode {
+        if self.no_clobber { WriteMode::NoClobber } else { WriteMode::Replace }
     }
 
     pub(crate) fn copy_name(&self, local: PathBuf) -> (CopyName, Replace) {

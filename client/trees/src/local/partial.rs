@@ -18,6 +18,8 @@ use eggs_proto::{Device, SpecialFile};
 use rustix::fs::{CWD, FileType, Mode, OFlags, RenameFlags};
 use rustix::io::Errno;
 
+use super::explain_rejected_name;
+
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 /// Number of boot id digits in a partial file's name.
 const BOOT_DIGITS: usize = 8;
@@ -199,7 +201,7 @@ impl Partial {
         if no_clobber && matches!(renamed, Err(Errno::INVAL | Errno::NOSYS)) {
             return self.link(local);
         }
-        renamed?;
+        renamed.map_err(|errno| self.explain(errno.into()))?;
         // The temporary name no longer exists, so there is nothing to remove on drop.
         self.stays = true;
         Ok(())
@@ -208,7 +210,16 @@ impl Partial {
     /// Hard-links the file to its final name, which never replaces an existing file. This is the fallback for
     /// NFS, which lacks a no-replace rename. Dropping `self` removes the temporary name.
     fn link(self, local: &Path) -> io::Result<()> {
-        fs::hard_link(&self.path, local)
+        match fs::hard_link(&self.path, local).map_err(|error| (Errno::from_io_error(&error), error)) {
+            // exFAT through FUSE has no hard links either. The kernel has just found the name to be free.
+            Err((Some(Errno::PERM | Errno::NOSYS | Errno::NOTSUP), _)) => self.rename(local, false),
+            linked => linked.map_err(|(_, error)| self.explain(error)),
+        }
+    }
+
+    /// Explains an error from giving the file its final name.
+    fn explain(&self, error: io::Error) -> io::Error {
+        if self.path.symlink_metadata().is_ok() { explain_rejected_name(error) } else { error }
     }
 }
 

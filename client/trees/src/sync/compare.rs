@@ -325,8 +325,7 @@ impl Fingerprints {
         source: &SyncEntryState,
         same: Option<bool>,
     ) -> SyncDifference {
-        let names = if source.is_directory() { &self.directories } else { &self.others };
-        if !names.contains(&self.hasher.hash_one(name)) {
+        if !self.has_entry(name, source.is_directory()) {
             return SyncDifference::Missing;
         }
         let same = same.unwrap_or_else(|| {
@@ -349,9 +348,9 @@ impl Fingerprints {
         }
     }
 
-    /// Returns whether the destination has a directory where the source has a file, or the reverse.
-    pub(crate) fn has_other_kind(&self, name: &[u8], is_directory: bool) -> bool {
-        let names = if is_directory { &self.others } else { &self.directories };
+    /// Returns whether the destination has an entry of this name and kind.
+    pub(crate) fn has_entry(&self, name: &[u8], is_directory: bool) -> bool {
+        let names = if is_directory { &self.directories } else { &self.others };
         names.contains(&self.hasher.hash_one(name))
     }
 }
@@ -430,7 +429,7 @@ mod tests {
         ] {
             assert_eq!(there.difference(name, &state, None), difference, "{} {state:?}", name.escape_ascii());
         }
-        assert!(there.has_other_kind(b"d", false) && !there.has_other_kind(b"d", true));
+        assert!(there.has_entry(b"d", true) && !there.has_entry(b"d", false));
         let mut there = Fingerprints::new(false, false);
         there.add(b"a", &SyncEntryState { uid: 9, ..file(3, 1) });
         assert_eq!(

@@ -1,7 +1,7 @@
 //! Removes destination entries that the source does not have, after everything has been copied.
 //!
 //! The names are collected while the source is read, so a later removal or rename of the source causes no
-//! extra deletions.
+//! extra deletions. A name that the source has gained since then is not removed.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::ends::WriteEnd;
 use super::rollback;
-use super::visit::{SyncRemoval, SyncTree};
+use super::visit::{NameSet, SyncRemoval, SyncTree};
 use crate::walk::{self, Entered, Visitor};
 use crate::{Result, SyncChange, TreePath};
 
@@ -29,7 +29,9 @@ pub(crate) fn plan(syncer: &SyncTree, removals: &[SyncRemoval]) -> Result {
 pub(crate) async fn remove(syncer: &Arc<SyncTree>, removals: Vec<SyncRemoval>) -> Result {
     let copier = &syncer.copier;
     let run = &syncer.copier.transfer.run;
-    for SyncRemoval { to, path, state, files, directories } in removals {
+    for mut removal in removals {
+        spare_returned_names(syncer, &mut removal).await?;
+        let SyncRemoval { to, path, state, files, directories, .. } = removal;
         copier.make_writable(&to)?;
         syncer.summary.lock().removed += files.len() as u64;
         copier.remove_files(&to, files).await?;
@@ -51,6 +53,29 @@ pub(crate) async fn remove(syncer: &Arc<SyncTree>, removals: Vec<SyncRemoval>) -
         }
         copier.finish(&to, &state).await?;
     }
+    Ok(())
+}
+
+/// Drops the names that the source has again from a removal. Copying may take hours, and some programs replace
+/// a file by deleting it first. The source is listed, because a lookup may ignore the spelling of a name.
+async fn spare_returned_names(syncer: &SyncTree, removal: &mut SyncRemoval) -> Result {
+    if !syncer.options.at.is_unset() {
+        return Ok(());
+    }
+    let mut names = NameSet::default();
+    let mut source = syncer.copier.read_source(&removal.from);
+    loop {
+        match source.next().await {
+            Ok(Some(page)) => {
+                page.items.iter().for_each(|item| names.insert(&item.name, item.state.is_directory()));
+            }
+            Err(error) if error.is_final() => return Err(error),
+            // If the directory is gone, the earlier listing decides.
+            Ok(None) | Err(_) => break,
+        }
+    }
+    removal.files.retain(|name| !names.contains(name, false));
+    removal.directories.retain(|name| !names.contains(name, true));
     Ok(())
 }
 
@@ -82,7 +107,7 @@ impl Visitor for RemoveExcept {
             entered.broken |= page.broken;
             let mut files = Vec::new();
             for item in page.items {
-                if self.0.keeps(&to, &node.path, &item) {
+                if self.0.keeps(&to, &node.path, &item.name, item.state.is_directory()) {
                     node.kept = true;
                 } else if item.state.is_directory() {
                     let path = node.path.join(&item.name);

@@ -67,7 +67,7 @@ impl Location {
         })
     }
 
-    fn name(&self) -> Result<Bytes> {
+    pub(crate) fn name(&self) -> Result<Bytes> {
         let name = match self {
             Location::Local(path) => local::own_name(path).ok(),
             Location::Cluster(path) => path.name().map(Bytes::copy_from_slice),
@@ -99,6 +99,14 @@ impl ReadEnd {
             path,
             "permission denied: deleting files that are missing from the source requires a grant for the whole source",
         ))
+    }
+
+    /// Returns whether the directory has an entry with this name.
+    pub(crate) async fn has(&self, view: &View, name: String) -> bool {
+        match self {
+            ReadEnd::Local(path) => path.join(name).symlink_metadata().is_ok(),
+            ReadEnd::Cluster(_, path) => view.stat(&path.join(name.as_bytes())).await.is_ok(),
+        }
     }
 
     pub(crate) fn below(&self, item: &SyncItem) -> ReadEnd {
@@ -142,6 +150,16 @@ pub(crate) struct SyncItem {
     pub(crate) state: SyncEntryState,
     pub(crate) source: SyncItemOrigin,
     pub(crate) is_placeholder: bool,
+}
+
+impl SyncItem {
+    /// Returns the inode of an entry in the cluster.
+    pub(crate) fn inode(&self) -> Option<InodeId> {
+        match &self.source {
+            SyncItemOrigin::Local(_) => None,
+            SyncItemOrigin::Cluster(entry) => Some(entry.target),
+        }
+    }
 }
 
 #[expect(clippy::large_enum_variant, reason = "a box would cost an allocation for each file of a sync")]

@@ -1,15 +1,16 @@
-//! Sync options and exclusion patterns.
+//! Sync options.
 
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
-use std::str::FromStr;
 
-use eggs_glob::Pattern;
 use eggs_proto::Time;
 
+use super::patterns::prefixes::TopPrefixes;
+use super::patterns::{self, SyncPattern};
 use crate::options::options;
 use crate::placeholders::is_uploads;
-use crate::{ClusterPath, Error, Result, TreePath};
+use crate::run::OperationRun;
+use crate::{ClusterPath, Error, Event, Hint, Result, TreePath};
 
 options! {
     /// Options of [`Trees::sync`](crate::Trees::sync). All are off by default.
@@ -41,22 +42,71 @@ impl SyncOptions {
     /// than a writer may stay idle.
     pub const BYTES_PER_SECOND_MIN: u64 = 100 << 10;
 
-    /// Excludes matching entries from both copying and removal. Each call adds a pattern.
+    /// Excludes matching entries from both copying and removal. Each call adds a pattern. A pattern that
+    /// matches nothing is reported as [`Event::Warning`].
     pub fn exclude(mut self, pattern: SyncPattern) -> SyncOptions {
         self.exclude.push(pattern);
         self
     }
 
+    /// Adds the exclusions in `contents`, which has one pattern on each line. `name` is used in messages.
+    ///
+    /// Lines that begin with `#` or `;` are comments. As in `.gitignore`, `!PATTERN` makes an exception to the
+    /// exclusions before it. As in rsync, `- PATTERN` is an exclusion, and `+ PATTERN` makes an exception to
+    /// the exclusions after it.
+    ///
+    /// # Errors
+    /// Fails with the number of the first invalid line.
+    pub fn exclude_from(mut self, name: &str, contents: &[u8]) -> Result<SyncOptions> {
+        self.exclude.extend(patterns::list::parse(name, contents)?);
+        Ok(self)
+    }
+
     /// Copies matching entries even if they match an exclusion pattern. Excluded directories are not
-    /// searched. Each call adds a pattern.
+    /// searched. Each call adds a pattern. Without an exclusion, the patterns have no effect, which is reported
+    /// as [`Event::Warning`].
     pub fn include(mut self, pattern: SyncPattern) -> SyncOptions {
         self.include.push(pattern);
         self
     }
 
     pub(crate) fn leaves_out(&self, above: &TreePath, name: &[u8], is_directory: bool) -> bool {
-        let any = |rules: &[SyncPattern]| rules.iter().any(|rule| rule.matches(above, name, is_directory));
-        is_uploads(name, is_directory) || any(&self.exclude) && !any(&self.include)
+        is_uploads(name, is_directory)
+            || patterns::excludes(&self.exclude, &self.include, above, name, is_directory)
+    }
+
+    /// Returns the options for one sync, whose patterns know its paths and have not matched yet. `source_has`
+    /// returns whether the top of the source has an entry with a given name.
+    pub(crate) async fn prepared<F>(
+        &self,
+        prefixes: &TopPrefixes,
+        source_has: impl Fn(String) -> F,
+    ) -> SyncOptions
+    where
+        F: Future<Output = bool>,
+    {
+        let mut options = self.clone();
+        for patterns in [&mut options.exclude, &mut options.include] {
+            for pattern in patterns {
+                pattern.prepare(prefixes, &source_has).await;
+            }
+        }
+        options
+    }
+
+    /// Warns if the include patterns have no effect.
+    pub(crate) fn check_includes(&self, run: &OperationRun) -> Result {
+        if self.include.is_empty() || !self.exclude.is_empty() {
+            return Ok(());
+        }
+        let why = "everything is copied, because an include pattern only makes exceptions to exclusions";
+        run.report(Event::Warning(&Error::refused("", why).with_hint(Hint::ExcludeTheRest)))
+    }
+
+    /// Warns about the patterns that have matched nothing in a sync that has read its whole source.
+    pub(crate) fn report_unmatched(&self, run: &OperationRun) -> Result {
+        let warnings = patterns::unmatched(self.exclude.iter().chain(&self.include));
+        warnings.iter().try_for_each(|warning| run.report(Event::Warning(warning)))
     }
 
     /// Returns whether the directory at this relative path, or one of its ancestors, is excluded.
@@ -67,40 +117,5 @@ impl SyncOptions {
             above = above.join(name.as_bytes());
             is_left_out
         })
-    }
-}
-
-/// A pattern such as `*.tmp`, created with `parse`. A pattern that contains a `/` matches the path relative
-/// to the source, and any other pattern matches names. A pattern that ends with a `/` matches only
-/// directories.
-#[derive(Debug, Clone)]
-pub struct SyncPattern {
-    pattern: Pattern,
-    of_path: bool,
-    of_directories: bool,
-}
-
-impl FromStr for SyncPattern {
-    type Err = Error;
-
-    fn from_str(text: &str) -> Result<SyncPattern> {
-        let name = text.trim_end_matches('/');
-        let path = name.trim_start_matches('/');
-        let of_path = name.contains('/');
-        let of_directories = text.ends_with('/');
-        Ok(SyncPattern { pattern: Pattern::typed(path).map_err(Error::invalid)?, of_path, of_directories })
-    }
-}
-
-impl SyncPattern {
-    fn matches(&self, above: &TreePath, name: &[u8], is_directory: bool) -> bool {
-        if self.of_directories && !is_directory {
-            return false;
-        }
-        if self.of_path {
-            self.pattern.matches(above.join(name).to_bytes().get(1..).unwrap_or_default())
-        } else {
-            self.pattern.matches(name)
-        }
     }
 }

@@ -3,7 +3,7 @@
 
 use std::collections::HashSet;
 use std::hash::BuildHasher as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use bytes::Bytes;
@@ -18,6 +18,7 @@ use super::lookalike;
 use super::options::SyncOptions;
 use super::{repair, rollback};
 use crate::local::partial::is_partial;
+use crate::missed_moves::MoveCheck;
 use crate::transfer::Transfer;
 use crate::walk::{Entered, Visitor};
 use crate::{About, Event, Result, SyncChange, Synced, TreePath, local, placeholders};
@@ -27,6 +28,10 @@ pub(crate) struct SyncTree {
     pub(crate) copier: Copier,
     /// The local file system to which the copy is confined, if any.
     pub(crate) device: Option<u64>,
+    /// The top of the destination, if it is local.
+    pub(crate) local_destination: Option<PathBuf>,
+    /// Set if entries of the source can be moved during the walk, and history can reveal that.
+    pub(crate) moves: Option<MoveCheck>,
     /// Whether the source is the destination's own history.
     pub(crate) is_rollback: bool,
     /// The earlier sync, which lets the walk skip unchanged directories.
@@ -64,6 +69,7 @@ pub(crate) struct SyncDirectory {
 
 /// The entries to remove from one destination directory.
 pub(crate) struct SyncRemoval {
+    pub(crate) from: ReadEnd,
     pub(crate) to: WriteEnd,
     /// The path relative to the destination.
     pub(crate) path: TreePath,
@@ -71,6 +77,29 @@ pub(crate) struct SyncRemoval {
     pub(crate) state: SyncEntryState,
     pub(crate) files: Vec<Bytes>,
     pub(crate) directories: Vec<Bytes>,
+}
+
+/// The state of one directory while its entries are compared.
+pub(super) struct DirectoryComparison {
+    pub(super) to: WriteEnd,
+    pub(super) there: Fingerprints,
+    known: Option<KnownDirectoryChanges>,
+    /// The entries that must not be removed from the destination.
+    pub(super) source_names: NameSet,
+}
+
+/// A set of names with their kinds, which stores a fixed-size hash for each.
+#[derive(Default)]
+pub(super) struct NameSet(HashSet<u64>);
+
+impl NameSet {
+    pub(super) fn insert(&mut self, name: &[u8], is_directory: bool) {
+        self.0.insert(self.0.hasher().hash_one((name, is_directory)));
+    }
+
+    pub(super) fn contains(&self, name: &[u8], is_directory: bool) -> bool {
+        self.0.contains(&self.0.hasher().hash_one((name, is_directory)))
+    }
 }
 
 impl SyncTree {
@@ -95,13 +124,11 @@ impl SyncTree {
         self.device.is_some_and(|device| local::device(directory) != Some(device))
     }
 
-    /// Returns whether the destination's entry with the name of `item` must be left untouched, whatever the
-    /// source contains.
-    pub(crate) fn keeps(&self, to: &WriteEnd, above: &TreePath, item: &SyncItem) -> bool {
-        let is_directory = item.state.is_directory();
-        self.options.leaves_out(above, &item.name, is_directory)
-            || is_directory
-                && matches!(to.below(&item.name), WriteEnd::Local(path) if self.is_elsewhere(&path))
+    /// Returns whether the destination's entry with this name must be left untouched, whatever the source
+    /// contains.
+    pub(crate) fn keeps(&self, to: &WriteEnd, above: &TreePath, name: &[u8], is_directory: bool) -> bool {
+        self.options.leaves_out(above, name, is_directory)
+            || is_directory && matches!(to.below(name), WriteEnd::Local(path) if self.is_elsewhere(&path))
     }
 
     /// Returns whether the destination has an entry of another kind with this name, which must be removed
@@ -109,7 +136,7 @@ impl SyncTree {
     fn has_to_wait(&self, there: &Fingerprints, item: &SyncItem) -> bool {
         let waits = self.options.delete
             && !self.has_removed.load(Relaxed)
-            && there.has_other_kind(&item.name, item.state.is_directory());
+            && there.has_entry(&item.name, !item.state.is_directory());
         if waits {
             self.in_the_way.store(true, Relaxed);
         }
@@ -173,7 +200,7 @@ impl SyncTree {
         known: Option<&KnownDirectoryChanges>,
         item: SyncItem,
     ) -> Result<Option<SyncDirectory>> {
-        if self.keeps(to, &node.path, &item) {
+        if self.keeps(to, &node.path, &item.name, true) {
             return Ok(None);
         }
         let difference = there.difference(&item.name, &item.state, None);
@@ -220,12 +247,6 @@ impl SyncTree {
         let mut broken = false;
         let damaged = Box::pin(repair::damaged_copies(&self.copier, to, there, &page)).await?;
         for item in page {
-            if item.is_placeholder
-                && let ReadEnd::Cluster(_, directory) = &node.from
-            {
-                placeholders::report_left_out(run, directory.join(&item.name))?;
-                continue;
-            }
             progress.comparing(|| node.path.join(&item.name).to_string().trim_start_matches('/').to_owned());
             let same = if there.may_be_same(&item.name, &item.state) {
                 match self.copier.same_contents(to, there, &item).await {
@@ -310,34 +331,112 @@ impl SyncTree {
         Ok(broken | progress.copying(copying).await?)
     }
 
-    /// Collects the destination entries that the source directory does not have. `names` holds the
-    /// [`name_hash`]es of the source's entries.
-    async fn note_removals(&self, node: &SyncDirectory, to: &WriteEnd, names: &HashSet<u64>) -> Result {
+    /// Returns whether an entry of the source is not copied. Reports a placeholder.
+    fn skips(&self, node: &SyncDirectory, item: &SyncItem) -> Result<bool> {
+        // Skip the temporary files of incomplete downloads (partial files), which earlier versions used to
+        // copy into the cluster.
+        if self.options.leaves_out(&node.path, &item.name, item.state.is_directory())
+            || is_partial(&item.name)
+        {
+            return Ok(true);
+        }
+        if item.is_placeholder
+            && let ReadEnd::Cluster(_, directory) = &node.from
+        {
+            placeholders::report_left_out(&self.copier.transfer.run, directory.join(&item.name))?;
+        }
+        Ok(item.is_placeholder)
+    }
+
+    /// Copies the files among `items` that differ, and queues the directories.
+    async fn copy_items(
+        &self,
+        node: &mut SyncDirectory,
+        comparison: &DirectoryComparison,
+        items: Vec<SyncItem>,
+        entered: &mut Entered<SyncDirectory>,
+    ) -> Result {
+        let DirectoryComparison { to, there, known, .. } = comparison;
+        let mut files = Vec::new();
+        for item in items {
+            if item.state.is_directory() {
+                entered.children.extend(self.child(node, to, there, known.as_ref(), item)?);
+            } else if !self.is_planning_removals.load(Relaxed) {
+                files.push(item);
+            }
+        }
+        entered.broken |= self.page(node, to, there, files).await?;
+        Ok(())
+    }
+
+    /// Reads the source directory, and copies the entries that differ.
+    async fn copy_directory(
+        &self,
+        node: &mut SyncDirectory,
+        comparison: &mut DirectoryComparison,
+        entered: &mut Entered<SyncDirectory>,
+    ) -> Result {
+        if let (Some(moves), ReadEnd::Cluster(directory, _)) = (&self.moves, &node.from) {
+            moves.note_directory(*directory, &node.path);
+        }
+        let mut local_names = self.local_names(node);
+        let mut source = self.copier.read_source(&node.from);
+        while let Some(page) = source.next().await? {
+            entered.broken |= page.broken;
+            for (path, lacks) in page.not_kept {
+                self.copier.transfer.note_not_kept(path, lacks);
+            }
+            self.has_entries.fetch_or(!page.items.is_empty(), Relaxed);
+            if let Some(moves) = &self.moves {
+                moves.note_entries(page.items.iter().filter_map(SyncItem::inode));
+            }
+            let mut items = Vec::new();
+            for item in page.items {
+                if self.options.delete {
+                    comparison.source_names.insert(&item.name, item.state.is_directory());
+                }
+                if !self.skips(node, &item)? {
+                    items.push(item);
+                } else if let Some(names) = &mut local_names {
+                    names.skip(&item.name);
+                }
+            }
+            if let Some(names) = &mut local_names {
+                items = names.admit(items)?;
+            }
+            self.copy_items(node, comparison, items, entered).await?;
+        }
+        let Some(names) = local_names else { return Ok(()) };
+        let items = self.settle_spellings(node, comparison, names, &mut entered.broken)?;
+        Box::pin(self.copy_items(node, comparison, items, entered)).await
+    }
+
+    /// Collects the destination entries that the source directory does not have.
+    async fn note_removals(&self, node: &SyncDirectory, comparison: &DirectoryComparison) -> Result {
+        let DirectoryComparison { to, there, source_names, .. } = comparison;
         let Some(mut reader) = self.copier.read(to) else { return Ok(()) };
         let mut files = Vec::new();
         let mut directories = Vec::new();
         while let Some(page) = reader.next().await? {
-            for item in page.items {
-                let is_directory = item.state.is_directory();
-                if names.contains(&name_hash(names, &item)) || self.keeps(to, &node.path, &item) {
+            for SyncItem { name, state, .. } in page.items {
+                let is_directory = state.is_directory();
+                // A local file system may list a new copy in a different spelling than it was given.
+                let is_new = matches!(to, WriteEnd::Local(_)) && !there.has_entry(&name, is_directory);
+                if is_new
+                    || source_names.contains(&name, is_directory)
+                    || self.keeps(to, &node.path, &name, is_directory)
+                {
                     continue;
                 }
-                if is_directory { &mut directories } else { &mut files }.push(item.name);
+                if is_directory { &mut directories } else { &mut files }.push(name);
             }
         }
         if !files.is_empty() || !directories.is_empty() {
-            let to = to.clone();
-            let path = node.path.clone();
-            let state = node.state.clone();
-            self.removals.lock().push(SyncRemoval { to, path, state, files, directories });
+            let SyncDirectory { from, path, state, .. } = node.clone();
+            self.removals.lock().push(SyncRemoval { from, to: to.clone(), path, state, files, directories });
         }
         Ok(())
     }
-}
-
-/// Returns the fixed-size hash that represents an item in a set of names.
-fn name_hash(names: &HashSet<u64>, item: &SyncItem) -> u64 {
-    names.hasher().hash_one((&item.name[..], item.state.is_directory()))
 }
 
 impl Visitor for SyncTree {
@@ -355,7 +454,6 @@ impl Visitor for SyncTree {
             .copier
             .open_destination(&node.to, Some(&node.state).filter(|_| !self.options.dry_run))
             .await?;
-        let mut names = HashSet::new();
         // Exempt the root of the sync from the file system check, because the source path may be a symlink
         // into the file system that is being copied.
         if node.path.name().is_some() && matches!(&node.from, ReadEnd::Local(path) if self.is_elsewhere(path))
@@ -368,35 +466,10 @@ impl Visitor for SyncTree {
             return Ok(());
         }
         let there = self.copier.list(&to).await?;
-        let mut source = self.copier.read_source(&node.from);
-        while let Some(page) = source.next().await? {
-            entered.broken |= page.broken;
-            for (path, lacks) in page.not_kept {
-                self.copier.transfer.note_not_kept(path, lacks);
-            }
-            self.has_entries.fetch_or(!page.items.is_empty(), Relaxed);
-            let mut files = Vec::new();
-            for item in page.items {
-                if self.options.delete {
-                    names.insert(name_hash(&names, &item));
-                }
-                let is_directory = item.state.is_directory();
-                // Skip the temporary files of incomplete downloads (partial files), which earlier versions
-                // used to copy into the cluster.
-                if self.options.leaves_out(&node.path, &item.name, is_directory) || is_partial(&item.name) {
-                    continue;
-                }
-                if is_directory {
-                    entered.children.extend(self.child(node, &to, &there, known.as_ref(), item)?);
-                } else if self.is_planning_removals.load(Relaxed) {
-                } else {
-                    files.push(item);
-                }
-            }
-            entered.broken |= self.page(node, &to, &there, files).await?;
-        }
+        let mut comparison = DirectoryComparison { to, there, known, source_names: NameSet::default() };
+        self.copy_directory(node, &mut comparison, entered).await?;
         if self.options.delete && !entered.broken {
-            self.note_removals(node, &to, &names).await?;
+            self.note_removals(node, &comparison).await?;
         }
         Ok(())
     }

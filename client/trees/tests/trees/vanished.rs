@@ -1,10 +1,10 @@
-//! Tests for entries that are removed after their parent was listed, but before they are read.
+//! Tests for entries that are removed or moved after their parent was listed, but before they are read.
 
 use std::fs;
 use std::sync::Once;
 use std::time::Duration;
 
-use eggs_client::{Client, CreateOptions, NewAttributes, Refusal};
+use eggs_client::{Client, CreateOptions, NewAttributes, Refusal, Replace};
 use eggs_proto::Time;
 use eggs_trees::{CopyOptions, Error, Event, FindOptions, Location, SyncOptions, Trees, VerifyOptions};
 use tokio::runtime::Handle;
@@ -98,6 +98,55 @@ async fn make_placeholder(client: &Client) {
         directory.unlink("new").await.unwrap();
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
+}
+
+/// Returns a `Trees` that moves a file when `/d` has been listed, and its subdirectories have not.
+fn moving(world: &World, from: &'static str, to: &'static str) -> Trees {
+    let client = world.client.clone();
+    let runtime = Handle::current();
+    let once = Once::new();
+    Trees::new(&world.client).observer(move |event: Event<'_>| {
+        if let Event::Skipped(_) = event {
+            once.call_once(|| {
+                block_in_place(|| runtime.block_on(client.rename(from, to, Replace::Refuse))).unwrap();
+            });
+        }
+    })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn copies_notice_files_that_move_during_the_walk() {
+    let world = World::start().await;
+    world
+        .files(&["/d/sub/a", "/d/sub/b", "/d/sub/c", "/d/sub/leaving", "/outside/arriving", "/outside/back"])
+        .await;
+    tokio::time::timeout(Duration::from_secs(60), make_placeholder(&world.client)).await.unwrap();
+    let local = world.folder.path().join("copy");
+    let source = Location::Cluster(path("/d"));
+    let destination = Location::Local(local.clone());
+    let delete = SyncOptions::new().delete(true);
+    world.trees.sync(&source, &destination, &delete).await.unwrap();
+
+    moving(&world, "/d/sub/a", "/d/a").sync(&source, &destination, &delete).await.unwrap();
+    assert!(local.join("a").exists() && !local.join("sub/a").exists());
+
+    // A name that the source gains after it was listed is not removed.
+    fs::write(local.join("back"), "old").unwrap();
+    moving(&world, "/outside/back", "/d/back").sync(&source, &destination, &delete).await.unwrap();
+    assert!(local.join("back").exists());
+
+    let recursive = CopyOptions::new().recursive(true);
+    let failed = moving(&world, "/d/sub/b", "/d/b").get(&[path("/d")], &local, &recursive).await.unwrap_err();
+    assert_eq!(failed.error().subject(), "/d/b");
+    let trees = moving(&world, "/d/sub/c", "/d/c");
+    let failed = trees.copy(&path("/d"), &path("/copy"), &recursive).await.unwrap_err();
+    assert_eq!(failed.error().subject(), "/d/c");
+
+    // A file that enters or leaves the tree counts as created or removed.
+    for (from, to) in [("/outside/arriving", "/d/arriving"), ("/d/sub/leaving", "/outside/leaving")] {
+        moving(&world, from, to).get(&[path("/d")], &local, &recursive).await.unwrap();
+    }
+    world.stop().await;
 }
 
 async fn replace_and_purge(client: &Client, file: &str) {

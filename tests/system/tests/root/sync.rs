@@ -1,5 +1,7 @@
 //! Tests for copies whose local side contains a mount or is inside one.
 
+mod spellings;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};

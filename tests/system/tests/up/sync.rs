@@ -1,6 +1,7 @@
 //! Tests that `sync` makes one tree match another, and does not touch unchanged files.
 
 mod follow;
+mod patterns;
 mod rules;
 
 use std::fs::{self, File, FileTimes, Permissions};
@@ -90,8 +91,10 @@ fn exclude_and_delete_options_select_the_right_files() {
     );
     assert_eq!(ctl.names("/"), [""; 0]);
 
-    let report = sync(&ctl, "--exclude *.tmp --exclude /cache/ --include keep.tmp source eggs:/d");
-    assert_eq!(counts(&report), [3, 0, 0, 0]);
+    let words = "sync --json --exclude *.tmp --exclude /cache/ --include keep.tmp source eggs:/d";
+    let synced = ctl.run(words.split(' ')).code(0);
+    synced.says(&["'keep.tmp' matched nothing"]);
+    assert_eq!(counts(&synced.json()), [3, 0, 0, 0]);
     assert_eq!(ctl.names("/d"), ["a", "below", "kept"]);
 
     // A trailing slash makes the destination the parent of the copy.

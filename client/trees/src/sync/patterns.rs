@@ -1,0 +1,209 @@
+//! The patterns that select what a sync leaves out.
+//!
+//! rsync, restic and git each have their own spellings. A pattern always has its literal meaning, and other
+//! spellings only add meanings to it.
+
+pub(super) mod list;
+pub(crate) mod prefixes;
+
+use std::cell::LazyCell;
+use std::collections::BTreeMap;
+use std::str::FromStr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use eggs_glob::Pattern;
+use unicode_normalization::UnicodeNormalization as _;
+
+use crate::path::IN_CLUSTER;
+use crate::{Error, Result, TreePath};
+
+/// The POSIX character classes that patterns can use, each with its ASCII characters.
+const CLASSES: [(&str, &str); 7] = [
+    ("[:alnum:]", "0-9A-Za-z"),
+    ("[:alpha:]", "A-Za-z"),
+    ("[:digit:]", "0-9"),
+    ("[:lower:]", "a-z"),
+    ("[:space:]", " \t\n\r"),
+    ("[:upper:]", "A-Z"),
+    ("[:xdigit:]", "0-9A-Fa-f"),
+];
+
+/// A pattern such as `*.tmp`, created with `parse`. A pattern that ends with a `/` matches only directories.
+/// A pattern that contains another `/` matches the path relative to the source, and any other pattern matches
+/// names.
+///
+/// A path can also begin with `./`. It can begin with the source's name or path too, unless the source has an
+/// entry with the pattern's first name.
+#[derive(Debug, Clone)]
+pub struct SyncPattern {
+    text: String,
+    meanings: Vec<PatternMeaning>,
+    /// Whether the pattern cancels the exclusions that come before it.
+    is_exception: bool,
+    /// The name of the list that the pattern was read from.
+    list: Option<Arc<str>>,
+    has_matched: Arc<AtomicBool>,
+}
+
+/// One way to read a pattern.
+#[derive(Debug, Clone)]
+struct PatternMeaning {
+    pattern: Pattern,
+    /// The pattern as a normalized path, which keeps a leading slash.
+    path: String,
+    of_path: bool,
+    of_directories: bool,
+}
+
+impl FromStr for SyncPattern {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<SyncPattern> {
+        let mut meanings = vec![PatternMeaning::parse(text)?];
+        meanings.extend(other_spellings(text).iter().filter_map(|other| PatternMeaning::parse(other).ok()));
+        let text = text.to_owned();
+        Ok(SyncPattern { text, meanings, is_exception: false, list: None, has_matched: Arc::default() })
+    }
+}
+
+/// Returns the patterns that `text` may stand for, besides itself.
+fn other_spellings(text: &str) -> Vec<String> {
+    let trimmed = text.trim();
+    let mut spellings = vec![trimmed.to_owned(), trimmed.nfc().collect(), trimmed.nfd().collect()];
+    // Names can contain commas, so only a list of extensions is unambiguous enough to be split.
+    let parts = trimmed.split(',').map(str::trim);
+    if parts.clone().all(|part| part.starts_with("*.")) && !trimmed.contains(['{', '[']) {
+        spellings.extend(parts.map(str::to_owned));
+    }
+    // rsync's spelling for a directory and everything in it.
+    if let Some(directory) = trimmed.strip_suffix("/***") {
+        spellings.extend([format!("/{directory}/"), format!("/{directory}/**")]);
+    }
+    spellings
+        .extend(trimmed.strip_prefix(IN_CLUSTER).filter(|path| path.starts_with('/')).map(str::to_owned));
+    spellings.retain(|spelling| spelling != text);
+    spellings.dedup();
+    spellings
+}
+
+/// Removes `.` components, and repeated and trailing slashes.
+fn normalized(path: &str) -> String {
+    let names: Vec<&str> = path.split('/').filter(|name| !matches!(*name, "" | ".")).collect();
+    let root = if path.starts_with('/') { "/" } else { "" };
+    format!("{root}{}", names.join("/"))
+}
+
+impl PatternMeaning {
+    fn parse(text: &str) -> Result<PatternMeaning> {
+        let path = normalized(text);
+        let glob = path.trim_start_matches('/').to_owned();
+        let glob = CLASSES.iter().fold(glob, |glob, (class, letters)| {
+            // A class is only a class inside brackets.
+            if glob.find('[') == glob.find(class) { glob } else { glob.replace(class, letters) }
+        });
+        Ok(PatternMeaning {
+            pattern: Pattern::typed(&glob).map_err(Error::invalid)?,
+            path,
+            of_path: text.trim_end_matches('/').contains('/'),
+            of_directories: text.ends_with('/'),
+        })
+    }
+}
+
+impl SyncPattern {
+    fn advice(&self) -> &'static str {
+        let text = self.text.trim().trim_end_matches('/');
+        if text.contains(',') && !text.contains('{') {
+            "; a comma does not separate patterns, so give each one separately"
+        } else if text.contains('/') && !text.starts_with("**") {
+            "; a path starts at the top of the source, unless it begins with **/"
+        } else {
+            ""
+        }
+    }
+}
+
+/// Returns whether the patterns exclude the entry `name` of the directory `above`. The last matching pattern
+/// of `exclude` decides, and `include` overrides it.
+pub(super) fn excludes(
+    exclude: &[SyncPattern],
+    include: &[SyncPattern],
+    above: &TreePath,
+    name: &[u8],
+    is_directory: bool,
+) -> bool {
+    let path = LazyCell::new(|| above.join(name).to_bytes());
+    let matches = |meaning: &PatternMeaning| {
+        let subject = if meaning.of_path { path.get(1..).unwrap_or_default() } else { name };
+        (is_directory || !meaning.of_directories) && meaning.pattern.matches(subject)
+    };
+    let is_matched = |pattern: &SyncPattern| {
+        let is_matched = pattern.meanings.iter().any(matches);
+        if is_matched {
+            pattern.has_matched.store(true, Relaxed);
+        }
+        is_matched
+    };
+    // Every pattern is tried, so that each one knows whether it has matched.
+    let mut is_excluded = false;
+    for pattern in exclude.iter().filter(|pattern| is_matched(pattern)) {
+        is_excluded = !pattern.is_exception;
+    }
+    let included = include.iter().filter(|pattern| is_matched(pattern)).count();
+    is_excluded && included == 0
+}
+
+/// Returns a warning for each pattern that has matched nothing. The patterns of a list share one warning.
+pub(super) fn unmatched<'a>(patterns: impl Iterator<Item = &'a SyncPattern>) -> Vec<Error> {
+    let mut warnings = Vec::new();
+    let mut lists = BTreeMap::<&str, Vec<String>>::new();
+    for pattern in patterns.filter(|pattern| !pattern.has_matched.load(Relaxed)) {
+        let quoted = format!("'{}'", pattern.text);
+        match &pattern.list {
+            Some(list) => lists.entry(list).or_default().push(quoted),
+            None => {
+                let why = format!("the pattern {quoted} matched nothing{}", pattern.advice());
+                warnings.push(Error::refused("", why));
+            }
+        }
+    }
+    for (list, quoted) in lists {
+        warnings.push(Error::refused(list, format!("these patterns matched nothing: {}", quoted.join(", "))));
+    }
+    warnings
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use crate::SyncOptions;
+
+    #[test]
+    fn spellings_of_other_programs_are_understood() {
+        for (text, directory, is_excluded) in [
+            ("./cache", "cache", true),
+            ("./cache/", "cache", true),
+            ("./cache", "a/cache", false),
+            ("cache/", "a/cache", true),
+            ("a//./cache", "a/cache", true),
+            ("a/cache", "b/a/cache", false),
+            ("**/a/cache", "b/a/cache", true),
+            ("cache/***", "cache", true),
+            ("cache \r", "cache", true),
+            ("cache ", "cache ", true),
+            ("*.tmp, *.log", "a.log", true),
+            ("*,v", "a", false),
+            ("Smith, John", "John", false),
+            ("Smith, John", "Smith, John", true),
+            ("log[[:digit:]]", "log7", true),
+            ("caf\u{e9}", "cafe\u{301}", true),
+            ("", "a", false),
+            (".", "a", false),
+        ] {
+            let options = SyncOptions::new().exclude(text.parse().unwrap());
+            assert_eq!(options.leaves_out_path(Path::new(directory)), is_excluded, "{text:?}, {directory:?}");
+        }
+    }
+}

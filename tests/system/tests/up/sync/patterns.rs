@@ -1,0 +1,67 @@
+//! Tests for exclusion patterns as people write them for rsync, restic and git.
+
+use std::fs;
+
+use eggs_tests::{Up, scratch};
+
+use super::{counts, sync};
+
+#[test]
+fn patterns_accept_familiar_spellings_and_warn_if_they_match_nothing() {
+    let folder = scratch();
+    let at = |name: &str| folder.path().join(name);
+    for name in ["src/cache/x", "src/deep/cache/y", "src/a.log", "src/keep.log", "src/b.tmp"] {
+        fs::create_dir_all(at(name).parent().unwrap()).unwrap();
+        fs::write(at(name), name).unwrap();
+    }
+    let up = Up::start(&at("data"));
+    let ctl = up.ctl().in_folder(folder.path());
+    let planned = |words: &str| {
+        let plan = ctl.ok(&format!("sync --dry-run {words}")).text();
+        let files =
+            plan.lines().filter_map(|line| line.strip_prefix("+ ")).filter(|path| !path.ends_with('/'));
+        let mut files: Vec<&str> = files.collect();
+        files.sort_unstable();
+        files.join(" ")
+    };
+
+    let without_cache = "a.log b.tmp deep/cache/y keep.log";
+    for pattern in ["./cache", "./cache/", "src/cache", "/src/cache", at("src/cache").to_str().unwrap()] {
+        assert_eq!(planned(&format!("--exclude {pattern} src eggs:/data/d")), without_cache, "{pattern}");
+    }
+    assert_eq!(planned("--exclude *.tmp,*.log src eggs:/data/d"), "cache/x deep/cache/y");
+    assert_eq!(planned("--exclude * --include */ --include *.log src eggs:/data/d"), "a.log keep.log");
+    for list in ["\u{feff}# git\r\n*.log \r\n!keep.log\r\n\r\ncache/\r\n", "+ keep.log\n- *.log\n- cache/"] {
+        fs::write(at("list"), list).unwrap();
+        assert_eq!(planned("--exclude-from list src eggs:/data/d"), "b.tmp keep.log", "{list}");
+    }
+    assert_eq!(planned("--exclude-from list --exclude keep.log src eggs:/data/d"), "b.tmp");
+
+    for (options, warning) in [
+        ("--include *.log", "add --exclude '*' --include '*/'"),
+        ("--exclude cahce", "'cahce' matched nothing"),
+        ("--exclude cache,deep", "a comma does not separate patterns"),
+        ("--exclude cache/y", "unless it begins with **/"),
+    ] {
+        ctl.run(format!("sync {options} src eggs:/data/d").split(' ')).code(0).says(&[warning]);
+    }
+    let from_input = ["sync", "--exclude-from", "-", "src", "eggs:/data/d"];
+    ctl.run_with(from_input, b"one\n*.log\ntwo").code(0).says(&["matched nothing: 'one', 'two'"]);
+    ctl.run_with(from_input, b"one\n[two").code(2).says(&["line 2"]);
+    ctl.refused("sync --exclude-from none src eggs:/data/d", &["none", "no such file"]);
+
+    // Each spelling also protects the destination's entries from removal.
+    ctl.ok("rm -r /data/d/cache");
+    for pattern in
+        ["./cache", "d/cache", "/data/d/cache", "eggs:/data/d/cache", at("src/cache").to_str().unwrap()]
+    {
+        let report = sync(&ctl, &format!("--delete --exclude {pattern} eggs:/data/d src"));
+        assert_eq!(counts(&report)[3], 0, "{pattern}");
+    }
+
+    // If the source has an entry with its own name, a pattern refers to that entry.
+    fs::create_dir_all(at("src/src/cache")).unwrap();
+    fs::write(at("src/src/cache/z"), "z").unwrap();
+    assert_eq!(planned("--exclude src/cache src eggs:/data/d"), "cache/x");
+    up.stop();
+}
