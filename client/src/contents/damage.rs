@@ -23,7 +23,7 @@ use crate::internal::Internal;
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The damage that the registry has on record.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct KnownDamage {
     /// The disks that are not lost. Blocks on any other disk are lost.
     present_disks: BTreeSet<u64>,
@@ -33,6 +33,8 @@ pub struct KnownDamage {
     bad_blocks: BTreeSet<(u64, u64)>,
     /// Disks with reported blocks that are not in `bad_blocks`.
     suspect_disks: BTreeSet<u64>,
+    /// Number of reported blocks on all disks, which reveals new damage on a disk that is already suspect.
+    reported_blocks: u64,
 }
 
 /// Which spans [`Internal::has_lost_data`] reads.
@@ -67,6 +69,7 @@ impl KnownDamage {
                 || at_risk.is_some_and(|files| files.unreadable > 0),
             suspect_disks: disks.iter().filter(has_unlisted).map(|disk| disk.id).collect(),
             bad_blocks,
+            reported_blocks: disks.iter().map(|disk| disk.reported_blocks).sum(),
         }
     }
 

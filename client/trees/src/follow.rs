@@ -8,12 +8,14 @@
 //! 2. stops for confirmation if the destination may have data that the source lacks ([`replica`]);
 //! 3. replays the source's moves, purely to avoid copying the moved files again ([`moves`]);
 //! 4. syncs the source as of that instant, skipping whatever is unchanged in both source and destination
-//!    since the last complete round ([`crate::sync::earlier`]);
+//!    since the last complete round ([`crate::sync::earlier`]), unless the destination may have lost data
+//!    ([`damage_search`]);
 //! 5. takes a snapshot of the destination, records the round ([`record`]), and removes the older snapshot.
 //!
 //! An interrupted round does not need to be undone or repeated for the same instant, because the next round
 //! treats the interrupted round's writes as changes.
 
+mod damage_search;
 mod moves;
 mod record;
 mod replica;
@@ -38,6 +40,7 @@ use crate::sync::earlier::{PreviousSync, Since};
 use crate::sync::{Remote, check_other_cluster};
 use crate::xattrs::MirroredXattrs;
 use crate::{About, ClusterPath, Error, ErrorKind, Event, Hint, Result, SyncOptions, Synced, Trees};
+use damage_search::DamageSearchSchedule;
 use moves::ReplayedMoves;
 use record::{CLAIMED_EVERY, CompletedRound, FollowRecord};
 use replica::FollowDestination;
@@ -91,6 +94,7 @@ pub struct Follower {
     replica: Option<FollowDestination>,
     is_confirmed: bool,
     last: Option<LastRound>,
+    damage_search: DamageSearchSchedule,
     /// The last failure reported since the last sync round, stored to avoid reporting it repeatedly.
     reported: String,
 }
@@ -129,6 +133,7 @@ impl Trees {
             replica: None,
             is_confirmed: false,
             last: None,
+            damage_search: DamageSearchSchedule::default(),
             reported: String::new(),
         }
     }
@@ -230,6 +235,7 @@ impl Follower {
             let began = present(&self.trees.client).await?;
             let mut record = self.claim(source, replica, began).await?;
             let complete = record.complete().filter(|complete| complete.leads_to(&settled, replica.inode()));
+            self.damage_search.begin_round(&self.trees.client).await;
             let copied = {
                 let mut work = pin!(self.copy_changes(source, &settled, replica, complete));
                 loop {
@@ -247,6 +253,7 @@ impl Follower {
             let (snapshot, is_changed) = replica.keep_state(settled.at).await?;
             record.finish(CompletedRound::new(&settled, replica.inode(), began..ended)).await?;
             replica.remove_older_snapshots().await?;
+            self.damage_search.complete_round();
             self.lookout.note_comparison(moves.search_took);
             self.last =
                 Some(LastRound { at: settled.at, entries: settled.entries, directories: moves.directories });
@@ -362,10 +369,12 @@ impl Follower {
         let mut copies = last.map(|last| last.directories.clone()).unwrap_or_default();
         copies.extend(&moves.directories);
         copies.insert(settled.top, complete.copy());
-        Ok(PreviousSync::new(
+        let mut earlier = PreviousSync::new(
             Since { census: from, time: complete.at() },
             Since { census: to, time: complete.began() },
             copies,
-        ))
+        );
+        earlier.compares_everything = self.damage_search.is_due();
+        Ok(earlier)
     }
 }

@@ -37,6 +37,8 @@ pub(crate) struct PreviousSync {
     /// Maps source directories to their known copies, regardless of their names. Contains the root of the
     /// sync, and the directories that were moved in both the source and the destination.
     copies: HashMap<InodeId, InodeId>,
+    /// Whether unchanged directories are compared too.
+    pub(crate) compares_everything: bool,
     pass: Mutex<IncrementalSyncPass>,
     waiting_links: Mutex<HashSet<LinkedFile>>,
 }
@@ -81,6 +83,7 @@ impl PreviousSync {
             source,
             destination,
             copies,
+            compares_everything: false,
             pass: Mutex::new(IncrementalSyncPass::First),
             waiting_links: Mutex::default(),
         }
@@ -96,7 +99,7 @@ impl PreviousSync {
         paired: Option<InodeId>,
     ) -> eggs_client::Result<Option<KnownDirectoryChanges>> {
         let is_known = paired == Some(copy) || self.copies.get(&original) == Some(&copy);
-        if !is_known || *self.pass.lock() == IncrementalSyncPass::Search {
+        if !is_known || self.compares_everything || *self.pass.lock() == IncrementalSyncPass::Search {
             return Ok(None);
         }
         let (from, to) = tokio::try_join!(

@@ -2,7 +2,7 @@
 //! attributes are kept in history ([`crate::past`]).
 
 use eggs_machine::TableError;
-use eggs_proto::limits::LEVEL_0_4_0;
+use eggs_proto::limits::{LEVEL_0_4_0, LEVEL_0_6_0};
 use eggs_proto::properties::{NOTED, RECORD};
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, pb, xattr_alias};
 
@@ -23,12 +23,16 @@ pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: pb::SetAttributes) -
             xattrs: &mut row.xattrs,
         };
         let mut replaced = fields.change(&op)?;
-        if replaced.mtime.take().is_some() && context.has_past() {
+        let has_new_mtime = replaced.mtime.take().is_some();
+        if has_new_mtime && context.has_past() {
             row.mtime_set_at = context.time.0;
         }
-        // Record the change in the totals, because exports scan only the directories whose totals show a
-        // change.
-        if context.meta().level >= LEVEL_0_4_0 && replaced != pb::PastAttributesRow::default() {
+        // Record the change in the totals, because exports and followers scan only the directories whose
+        // totals show a change.
+        let level = context.meta().level;
+        if level >= LEVEL_0_4_0 && replaced != pb::PastAttributesRow::default()
+            || level >= LEVEL_0_6_0 && has_new_mtime
+        {
             context.note_change(inode, false)?;
         }
         keep(context, inode, replaced, row.changed_at)?;

@@ -233,6 +233,37 @@ fn the_copy_survives_the_loss_of_its_source_and_takes_its_place() {
 }
 
 #[test]
+fn follower_updates_directory_times_and_repairs_unchanged_directories() {
+    let folder = scratch();
+    let [first, second] = ["first", "second"].map(|name| Site::start(folder.path(), name));
+    first.change(&["mkdir -p /data/a/still"]);
+    first.put("/data/a/still/f", LARGE);
+    let mut follower = second.follow(&first.login("site", "reader"), "--every 200ms");
+    let catch_up = || round_after(&follower, first.put("/data/stamp", 1));
+    let until_skipped = || {
+        until("a round skips the directory", TOO_LONG, || (catch_up()["same_files"] == 0).then_some(()));
+    };
+    catch_up();
+    until_skipped();
+    first.change(&["touch --date 2019-05-01 /data/a/still"]);
+    catch_up();
+    let mtime = |site: &Site| site.ctl.ok("stat --json /data/a/still").json()["mtime_ns"].clone();
+    assert_eq!(mtime(&second), mtime(&first));
+
+    until_skipped();
+    let blocks = default_disks(second.up.data()).into_iter().flat_map(|disk| stored_blocks(&disk));
+    blocks.for_each(|block| flip_block(&block));
+    until("the damaged copy is replaced", TOO_LONG, || {
+        // A failed read reports the damage.
+        let read = second.ctl.run(["cat", "/data/a/still/f"]);
+        catch_up();
+        (read.code == Some(0)).then_some(())
+    });
+    wait_for(&follower, "/data/a/still/f: it has lost data");
+    stop(&mut follower);
+}
+
+#[test]
 fn a_follower_continues_with_a_renewed_login() {
     let folder = scratch();
     let [first, second] = ["first", "second"].map(|name| Site::start(folder.path(), name));
