@@ -65,8 +65,14 @@ impl Client {
     /// is not an error.
     pub async fn list_deaths(&self, path: impl AsRef<[u8]>, at: Time) -> Result<Deaths> {
         let (directory, name, _) = self.place_of(path.as_ref(), at).await?;
+        Ok(self.list_deaths_in(directory, name))
+    }
+
+    /// Like [`Client::list_deaths`], for a name in `directory`, which may itself be deleted.
+    #[doc(hidden)]
+    pub fn list_deaths_in(&self, directory: InodeId, name: Bytes) -> Deaths {
         let options = ListOptions { dead: true, prefix: name.clone(), ..ListOptions::default() };
-        Ok(Deaths { listing: self.list_inode(directory, options), name })
+        Deaths { listing: self.list_inode(directory, options), name }
     }
 
     /// Returns the directory that contained the last component of a path at the instant `at`, that component,

@@ -12,6 +12,7 @@ use eggs_proto::names::ANCHORED;
 use eggs_proto::{InodeId, Time, pb};
 use parking_lot::Mutex;
 
+use crate::deleted_path::{self, is_absent};
 use crate::error::unless_missing;
 use crate::options::options;
 use crate::run::OperationRun;
@@ -98,7 +99,7 @@ impl Trees {
     ///
     /// If `path` is a deleted name, this purges everything that was deleted under it, including the contents
     /// of directories. If it is an existing directory, this purges everything that was deleted in and below
-    /// it.
+    /// it. The directories above a deleted name may be deleted too, in which case they stay in history.
     ///
     /// The following are spared:
     ///
@@ -131,7 +132,10 @@ async fn purge(
     options: &PurgeOptions,
     purged: &mut Purged,
 ) -> Result {
-    let living = unless_missing(run.client().stat(path).await).about(path)?;
+    let living = match run.client().stat(path).await {
+        Err(error) if is_absent(error.refusal()) => None,
+        found => Some(found.about(path)?),
+    };
     // The reply from the path's shard has just updated the client's view of the cluster's time.
     let ago = |age: Duration| run.client().instant_at(run.client().date().saturating_sub(age));
     let visitor = Arc::new(PurgeTree {
@@ -367,13 +371,16 @@ impl PurgeTree {
     ) -> Result<Vec<PurgeDirectory>> {
         let anchor = found.as_ref().filter(|_| only != Some(PurgeOnly::Below)).and_then(Metadata::anchor);
         let mut living = found.map(|found| found.inode).filter(|inode| inode.is_directory());
-        let mut listing = None;
-        if !path.is_root() {
-            let deaths = self.run.client().list_deaths(path.as_bytes(), Time::ZERO).await;
-            listing = Some(deaths.about(path)?.with_markers());
-        }
-        let parent = listing.as_ref().map_or(InodeId::NULL, Deaths::directory);
-        let mut deaths = self.due(path, &mut listing).await?;
+        let client = self.run.client();
+        let listings = if path.is_root() {
+            Vec::new()
+        } else if living.is_some() && only != Some(PurgeOnly::Name) {
+            vec![client.list_deaths(path.as_bytes(), Time::ZERO).await.about(path)?]
+        } else {
+            deleted_path::list_deaths(client, path).await.about(path)?
+        };
+        let mut listings = listings.into_iter().map(Deaths::with_markers).collect();
+        let mut deaths = self.due(path, &mut listings).await?;
         match only {
             Some(PurgeOnly::Name) => living = None,
             Some(PurgeOnly::Below) => deaths.clear(),
@@ -398,10 +405,10 @@ impl PurgeTree {
             ..PurgeDirectory::new(inode, path.into(), PurgeScope::tree(inode))
         });
         let mut roots = Entered { children: there.into_iter().collect(), ..Entered::new() };
-        let above = PurgeDirectory::new(parent, TreePath::from(&path.parent()), PurgeScope::name(path));
-        while !deaths.is_empty() {
+        while let Some(parent) = deaths.first().map(|death| death.directory) {
+            let above = PurgeDirectory::new(parent, TreePath::from(&path.parent()), PurgeScope::name(path));
             self.purge(&above, deaths, &mut roots).await?;
-            deaths = self.due(path, &mut listing).await?;
+            deaths = self.due(path, &mut listings).await?;
         }
         Ok(roots.children)
     }
@@ -460,12 +467,18 @@ impl PurgeTree {
     }
 
     /// Returns the next batch of deleted entries that had the name of `path` and are old enough to purge.
-    async fn due(&self, path: &ClusterPath, listing: &mut Option<Deaths>) -> Result<Vec<Death>> {
+    /// The entries of a batch are all in the same directory.
+    async fn due(&self, path: &ClusterPath, listings: &mut Vec<Deaths>) -> Result<Vec<Death>> {
         let mut due = Vec::new();
-        while let Some(deaths) = listing.as_mut().filter(|_| due.len() < NAMES_AT_ONCE) {
+        while let Some(deaths) = listings.last_mut().filter(|_| due.len() < NAMES_AT_ONCE) {
             match deaths.next().await.about(path)? {
                 Some(death) => due.extend(Some(death).filter(|death| self.is_due(death))),
-                None => *listing = None,
+                None => {
+                    listings.pop();
+                    if !due.is_empty() {
+                        break;
+                    }
+                }
             }
         }
         Ok(due)

@@ -5,10 +5,11 @@ mod history;
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use eggs_client::{Entry, Metadata, Refusal, Verified};
+use eggs_client::{Entry, Metadata, Verified};
 use eggs_proto::{InodeId, Time};
 use parking_lot::Mutex;
 
+use crate::deleted_path::is_absent;
 use crate::options::options;
 use crate::pages::{self, PageVisitor, PagedDirectory};
 use crate::path::stat_behind_links;
@@ -27,8 +28,8 @@ options! {
         recursive: bool,
         /// Does not report missing and damaged blocks to the registry, which would have them repaired.
         no_repair: bool,
-        /// Verifies deleted files and earlier versions too. The last component of a path may then be a
-        /// deleted name.
+        /// Verifies deleted files and earlier versions too. A path may then name a deleted entry, also in a
+        /// deleted directory.
         history: bool,
     }
 }
@@ -130,7 +131,7 @@ impl VerifyTree {
                 Ok(Metadata { inode, size, .. }) => {
                     files.push(FileToVerify { path: path.into(), inode, size, died_at: None });
                 }
-                Err(error) if self.options.history && error.refusal() == Some(Refusal::NotFound) => {}
+                Err(error) if self.options.history && is_absent(error.refusal()) => {}
                 Err(error) => {
                     self.run.tolerate(self.refused(&path.into(), error))?;
                     continue;

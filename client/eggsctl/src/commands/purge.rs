@@ -16,8 +16,8 @@ use crate::progress;
 /// Remove deleted files and directories permanently
 ///
 /// If PATH is a deleted name, everything that was deleted under that name is purged, with everything deleted
-/// in it. If PATH is a directory that exists, everything that was deleted in it and below is purged. Existing
-/// files are not affected.
+/// in it. PATH may be inside a deleted directory. If PATH is a directory that exists, everything that was
+/// deleted in it and below is purged. Existing files are not affected.
 ///
 /// Entries that are still needed are spared, and the command prints why: files in a snapshot, locked files,
 /// files that a program has open, files that retention keeps under a former name outside your grants, files

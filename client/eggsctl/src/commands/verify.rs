@@ -40,7 +40,7 @@ pub struct VerifyArgs {
     /// Verify directories and everything in them
     #[arg(short, long, visible_short_alias = 'R')]
     recursive: bool,
-    /// Verify deleted files and earlier versions too. The last name of a path may then be a deleted name.
+    /// Verify deleted files and earlier versions too. A path may then name a deleted file or directory.
     /// Entries that `mv` or `publish` moved out of a directory are verified at their new location, so only /
     /// covers all of history
     #[arg(long)]

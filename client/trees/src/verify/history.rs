@@ -8,6 +8,7 @@ use eggs_proto::{InodeId, Time};
 use futures_util::future::join_all;
 
 use super::{FileToVerify, VerifyTree};
+use crate::deleted_path::{self, is_absent};
 use crate::error::unless_missing;
 use crate::path::{behind_links, find_behind_links};
 use crate::walk::{self, Entered, Visitor, with_attributes};
@@ -38,11 +39,17 @@ impl VerifyTree {
     async fn roots(&self, path: &ClusterPath) -> Result<Vec<VerifyHistoryNode>> {
         let view = self.run.client().at(Time::ZERO);
         let mut roots = Entered::new();
-        let named = unless_missing(view.stat(path.as_bytes()).await).about(path)?;
-        let is_symlink = named.is_some_and(|named| named.inode.is_symlink());
+        let is_symlink = match view.stat(path.as_bytes()).await {
+            Err(error) if is_absent(error.refusal()) => false,
+            named => named.about(path)?.inode.is_symlink(),
+        };
         // Check the link's own versions first, because the link may be dangling.
         let mut has_versions = is_symlink && self.versions(path, &mut roots).await?;
-        let real = behind_links(&view, path).await?;
+        let real = match behind_links(&view, path).await {
+            // The parent directory may be deleted.
+            Err(error) if is_absent(error.refusal()) && !is_symlink => path.clone(),
+            real => real?,
+        };
         let found = find_behind_links(&view, &real).await?;
         roots.children.extend(found.as_ref().and_then(|found| self.node(found, path.into())));
         has_versions |= !real.is_root() && self.versions(&real, &mut roots).await?;
@@ -64,14 +71,15 @@ impl VerifyTree {
     /// Verifies the former versions of a name. Returns whether anything was deleted or replaced under that
     /// name.
     async fn versions(&self, path: &ClusterPath, entered: &mut Entered<VerifyHistoryNode>) -> Result<bool> {
-        let mut listing = self.run.client().list_deaths(path.as_bytes(), Time::ZERO).await.about(path)?;
         let mut deaths = Vec::new();
         let mut has_versions = false;
-        while let Some(death) = listing.next().await.about(path)? {
-            has_versions |= death.owned;
-            deaths.push((TreePath::from(path), death));
-            if deaths.len() == VERSIONS_AT_ONCE {
-                self.deaths(std::mem::take(&mut deaths), entered).await?;
+        for mut listing in deleted_path::list_deaths(self.run.client(), path).await.about(path)? {
+            while let Some(death) = listing.next().await.about(path)? {
+                has_versions |= death.owned;
+                deaths.push((TreePath::from(path), death));
+                if deaths.len() == VERSIONS_AT_ONCE {
+                    self.deaths(std::mem::take(&mut deaths), entered).await?;
+                }
             }
         }
         self.deaths(deaths, entered).await?;

@@ -403,6 +403,24 @@ fn purge_removes_only_the_selected_entries() {
         assert_eq!(ctl.names("/p/c"), ["lives"]);
         ctl.refused("purge /p/c/lives --yes", &["nothing to purge"]);
         ctl.refused("purge /nowhere --yes", &["nothing to purge"]);
+
+        // A path may lead through deleted directories. Two such directories have had the same path.
+        for _ in 0..2 {
+            ctl.ok("mkdir -p /q/in/tree");
+            for path in ["/q/in/secret", "/q/in/other", "/q/in/tree/f"] {
+                put(&client, path, 10).await;
+            }
+            ctl.ok("rm -r /q");
+        }
+        assert_eq!(ctl.ok("purge /q/in/secret --yes --json").json()["files"], 2);
+        let report = ctl.ok("purge /q/in/tree --yes --json").json();
+        assert_eq!((&report["files"], &report["directories"]), (&2.into(), &2.into()), "{report}");
+        ctl.refused("purge /q/in/secret --yes", &["nothing to purge"]);
+        ctl.refused("purge /q/never/secret --yes", &["no such file or directory"]);
+        for path in ["/q", "/q/in", "/q/in/other"] {
+            drop(ctl.run(["undelete", path]).code(0));
+        }
+        assert_eq!(ctl.names("/q/in"), ["other"]);
         ctl.assert_clean();
     });
     up.stop();

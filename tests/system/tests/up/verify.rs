@@ -129,12 +129,14 @@ fn verify_reports_lost_files_in_history() {
     assert_eq!(lost("/d/deleted /d/replaced /link"), "/d/deleted /d/replaced /link");
     assert_eq!(lost("/symlink"), "/d/replaced");
     assert_eq!(lost("-r /d/tree"), "/d/tree/below/file /d/tree/link");
+    assert_eq!(lost("/d/tree/below/file"), "/d/tree/below/file");
+    assert_eq!(lost("-r /d/tree/below"), "/d/tree/below/file");
     prints(
         &ctl.run(["verify", "-r", "/", "--history"]).code(1),
         &["/moved (in history, until ", "DATA IS LOST"],
     );
     let _ = ctl.run(["verify", "--history", "/d/tree"]).refused(&["/d/tree", "was a directory"]);
-    for path in ["/d/never", "/d/moved"] {
+    for path in ["/d/never", "/d/moved", "/d/tree/never", "/d/never/file"] {
         let _ = ctl.run(["verify", "--history", path]).refused(&[path, "no such file or directory"]);
     }
 
@@ -149,6 +151,7 @@ fn verify_reports_lost_files_in_history() {
     assert_eq!(lost("/d/deleted"), "/d/deleted /d/replaced");
     ctl.ok("ln /link /d/tree");
     assert_eq!(lost("/d/tree"), "/d/tree");
+    assert_eq!(lost("/d/tree/below/file"), "/d/tree/below/file");
     ctl.ok("rm /d/deleted /d/tree");
     ctl.ok("ln -s /gone/file /d/deleted");
     assert_eq!(lost("/d/deleted"), "/d/deleted");
