@@ -7,7 +7,7 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use eggs_chaos_core::{Asked, Call, Op, Reason, Record, Schedule};
+use eggs_chaos_core::{Asked, Call, FileId, Lock, Op, Reason, Record, Schedule};
 use parking_lot::{Condvar, MappedMutexGuard, Mutex, MutexGuard};
 use rustix::io::Errno;
 
@@ -16,7 +16,7 @@ use crate::error::{Error, Result, errno_name};
 use crate::filesystem::Filesystem;
 use crate::journal::RequestJournal;
 use crate::kernel::ChaosReply;
-use crate::request::{KernelOperation, KernelReply, KernelRequest, MountId};
+use crate::request::{KernelOperation, KernelReply, KernelRequest, LockCall, MountId};
 
 /// Maximum number of requests in each waiting queue. Beyond this limit, lock requests that would wait fail,
 /// and other requests are answered without delay.
@@ -214,12 +214,11 @@ impl Engine {
         match self.answer(&request, false) {
             Ok(KernelReply::Waits) if self.blocked.len() >= WAITING_REQUESTS_MAX => reply.fail(Errno::NOLCK),
             Ok(KernelReply::Waits) => self.blocked.push(WaitingRequest::new(request, reply, Duration::ZERO)),
-            answer => {
-                reply.send(answer);
-                if matches!(op, Op::Lock | Op::Unlock | Op::Close | Op::Release) {
-                    self.wake();
-                }
-            }
+            answer => reply.send(answer),
+        }
+        // Even a request that waits may have freed a lock, by giving up the lock that it converts.
+        if matches!(op, Op::Lock | Op::Unlock | Op::Close | Op::Release) {
+            self.wake();
         }
     }
 
@@ -242,8 +241,17 @@ impl Engine {
         let paths = paths(filesystem, request);
         let borrowed: Vec<&Path> = paths.iter().map(PathBuf::as_path).collect();
         let call = call(request, &borrowed, now);
-        let answer =
+        let mut answer =
             if woken { filesystem.perform(&call, request) } else { filesystem.answer(&call, request) };
+        if matches!(answer, Ok(KernelReply::Waits))
+            && !woken
+            && let Some((_, wanted)) = fcntl_lock(request)
+        {
+            let waiting = Vec::from_iter(self.blocked.iter().filter_map(|kept| fcntl_lock(&kept.request)));
+            if filesystem.world.would_deadlock(&call, wanted, &waiting) {
+                answer = Err(Errno::DEADLK);
+            }
+        }
         let outcome = match &answer {
             Ok(KernelReply::Waits) if woken => return answer,
             Ok(KernelReply::Waits) => "waits".to_owned(),
@@ -342,6 +350,15 @@ fn paths(filesystem: &Filesystem, request: &KernelRequest<'_>) -> Vec<PathBuf> {
         paths.push(filesystem.backing.path(*to).join(new_name));
     }
     paths
+}
+
+/// Returns the file and the lock of a request from fcntl(2). As in Linux, flock(2) is not checked for
+/// deadlocks.
+fn fcntl_lock(request: &KernelRequest<'_>) -> Option<(FileId, Lock)> {
+    match request.what {
+        KernelOperation::Lock { lock, call: LockCall::Fcntl, .. } => Some((request.file, lock)),
+        _ => None,
+    }
 }
 
 fn call<'a>(request: &KernelRequest<'_>, paths: &'a [&'a Path], now: Duration) -> Call<'a> {

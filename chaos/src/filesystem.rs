@@ -16,7 +16,7 @@ use rustix::io::{Errno, Result};
 
 use crate::backing::Backing;
 use crate::error::errno_named;
-use crate::request::{KernelOperation, KernelReply, KernelRequest, MountId, RequestOrigin, writes};
+use crate::request::{KernelOperation, KernelReply, KernelRequest, LockCall, MountId, RequestOrigin, writes};
 
 /// Linux's limit on the size of an extended attribute, and of the list of their names.
 const XATTR_BYTES_MAX: usize = 64 << 10;
@@ -152,11 +152,15 @@ impl Filesystem {
                 Ok(KernelReply::Done)
             }
             KernelOperation::TestLock(lock) => Ok(KernelReply::Conflict(self.world.conflict(call, *lock))),
-            KernelOperation::Lock { lock, waits } => match self.world.conflict(call, *lock) {
-                Some(_) if *waits => Ok(KernelReply::Waits),
-                Some(_) => Err(Errno::AGAIN),
-                None => self.world.lock(call, *lock).then_some(KernelReply::Done).ok_or(Errno::NOLCK),
-            },
+            KernelOperation::Lock { lock, waits, call: system_call } => {
+                if self.world.conflict(call, *lock).is_none() {
+                    return self.world.lock(call, *lock).then_some(KernelReply::Done).ok_or(Errno::NOLCK);
+                }
+                if *system_call == LockCall::Flock {
+                    self.world.give_up_lock(call, *lock);
+                }
+                if *waits { Ok(KernelReply::Waits) } else { Err(Errno::AGAIN) }
+            }
             KernelOperation::Unlock(range) => {
                 self.world.unlock(call, *range);
                 Ok(KernelReply::Done)

@@ -23,7 +23,9 @@ use rustix::fs::{
 
 use crate::engine::SharedEngine;
 use crate::mountpoints::SUBTYPE;
-use crate::request::{KernelOperation, KernelRequest, NewNodeKind, RequestOrigin, RequestedAttributes};
+use crate::request::{
+    KernelOperation, KernelRequest, LockCall, NewNodeKind, RequestOrigin, RequestedAttributes,
+};
 
 /// `F_RDLCK`, `F_WRLCK` and `F_UNLCK`.
 const READ_LOCK: i32 = 0;
@@ -97,6 +99,10 @@ impl ChaosFuse {
 
 fn make(name: &OsStr, new: NewNodeKind, mode: u32, owner: Owner) -> KernelOperation {
     KernelOperation::Make { name: name.into(), new, mode, owner: (owner.uid, owner.gid) }
+}
+
+fn locking(lock: Lock, kind: i32, waits: bool, call: LockCall) -> KernelOperation {
+    if kind == UNLOCK { KernelOperation::Unlock(lock) } else { KernelOperation::Lock { lock, waits, call } }
 }
 
 fn open_flags(flags: i32) -> OFlags {
@@ -509,11 +515,21 @@ impl fuser::Filesystem for ChaosFuse {
         reply: ReplyEmpty,
     ) {
         let lock = self.lock(handle, owner, (start, end), kind, pid);
-        let what = if kind == UNLOCK {
-            KernelOperation::Unlock(lock)
-        } else {
-            KernelOperation::Lock { lock, waits }
-        };
-        self.ask(header, file, what, ChaosReply::Empty(reply));
+        self.ask(header, file, locking(lock, kind, waits, LockCall::Fcntl), ChaosReply::Empty(reply));
+    }
+
+    fn flock(
+        &self,
+        header: &Header,
+        file: INodeNo,
+        handle: FileHandle,
+        owner: LockOwner,
+        kind: i32,
+        pid: u32,
+        waits: bool,
+        reply: ReplyEmpty,
+    ) {
+        let lock = self.lock(handle, owner, (0, i64::MAX as u64), kind, pid);
+        self.ask(header, file, locking(lock, kind, waits, LockCall::Flock), ChaosReply::Empty(reply));
     }
 }

@@ -77,7 +77,7 @@ pub(crate) enum KernelOperation {
     /// Asks whether an existing lock conflicts with the given lock, and returns that existing lock.
     TestLock(Lock),
     /// Takes a lock. On a conflict, the request waits if `waits` is set, and otherwise fails with `EAGAIN`.
-    Lock { lock: Lock, waits: bool },
+    Lock { lock: Lock, waits: bool, call: LockCall },
     /// Unlocks a range for its owner.
     Unlock(Lock),
     /// Gets an extended attribute, or lists all attribute names if `name` is `None`.
@@ -107,6 +107,15 @@ pub(crate) struct RequestedAttributes {
     pub gid: Option<u32>,
     pub size: Option<u64>,
     pub times: Option<Timestamps>,
+}
+
+/// The system call that requests a lock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LockCall {
+    /// flock(2), which gives up the caller's present lock if it cannot be converted immediately.
+    Flock,
+    /// fcntl(2), which keeps the caller's locks while it waits, and fails if that would be a deadlock.
+    Fcntl,
 }
 
 impl KernelOperation {

@@ -1,11 +1,12 @@
 //! A client's view of a file's attributes and contents, and how opens, closes and locks affect it.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::{Call, World};
 use crate::dice::RandomDrawPurpose;
 use crate::past::{CachedPart, Former, Overwritten, RecordedChange};
-use crate::{Attributes, Lock, Op, Preset};
+use crate::{Attributes, FileId, Lock, Op, Preset};
 
 /// A file has at most this many locks.
 const LOCKS_MAX: usize = 10_000;
@@ -111,12 +112,41 @@ impl World {
 
     /// Returns a lock that prevents the client from getting `wanted`, if there is one.
     pub fn conflict(&mut self, call: &Call<'_>, wanted: Lock) -> Option<Lock> {
-        let is_local = |client| self.knobs(client).preset == Preset::NfsNolock && self.is_covered(call);
-        let is_unknown =
-            |held: &Lock| held.client != call.client && (is_local(held.client) || is_local(call.client));
+        let is_unknown = |held: &Lock| self.is_lock_unknown(call, held, &wanted);
         let held = self.locks.conflicts(call.file, wanted).min_by_key(is_unknown)?;
         let text = format!("free, but {} holds it (locks are per client)", self.name(held.client));
         if is_unknown(&held) && self.explain(call, "lock", call.file.0, text) { None } else { Some(held) }
+    }
+
+    /// Returns whether the client that requests `wanted` cannot see `held`, because locks are per client.
+    fn is_lock_unknown(&self, call: &Call<'_>, held: &Lock, wanted: &Lock) -> bool {
+        let is_local = |client| self.knobs(client).preset == Preset::NfsNolock && self.is_covered(call);
+        held.client != wanted.client && (is_local(held.client) || is_local(wanted.client))
+    }
+
+    /// Returns whether `wanted` would wait for an owner that in turn waits for the caller, directly or
+    /// through other owners. `waiting` has the requests that already wait.
+    pub fn would_deadlock(&self, call: &Call<'_>, wanted: Lock, waiting: &[(FileId, Lock)]) -> bool {
+        let mut requests = vec![(call.file, wanted)];
+        let mut seen = BTreeSet::new();
+        while let Some((file, request)) = requests.pop() {
+            for held in self.locks.conflicts(file, request) {
+                if self.is_lock_unknown(call, &held, &request) || !seen.insert(held.owner) {
+                    continue;
+                }
+                if held.owner == wanted.owner {
+                    return true;
+                }
+                requests.extend(waiting.iter().filter(|(_, lock)| lock.owner == held.owner));
+            }
+        }
+        false
+    }
+
+    /// Releases the lock that the owner of `wanted` could not convert. Unlike [`World::unlock`], this does
+    /// not make the client's writes visible.
+    pub fn give_up_lock(&mut self, call: &Call<'_>, wanted: Lock) {
+        self.locks.clear(call.file, wanted);
     }
 
     /// Grants the client a lock, for which [`World::conflict`] must have found no conflict. Returns false if

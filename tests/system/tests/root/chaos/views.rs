@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use eggs_tests::{Process, TOO_LONG, files_below, rng, rounds, seed, until};
 use rand::Rng as _;
+use rustix::fs::FlockOperation;
 use rustix::io::Errno;
 use serde_json::Value;
 
@@ -123,6 +124,38 @@ fn lock_waits_block_and_can_be_interrupted() {
     assert!(!killed.wait(TOO_LONG).success() && patient.is_running());
     drop(held);
     assert!(patient.wait(TOO_LONG).success());
+}
+
+/// Two clients hold a shared lock, and both request an exclusive one.
+#[test]
+fn lock_upgrades_do_not_wait_for_each_other_forever() {
+    let mut scene = ChaosFixture::new();
+    let mounts = ["a", "b"].map(|client| scene.mount(client, "--preset nfs --debug"));
+    let open = |mount: &PathBuf, name: &str| {
+        File::options().read(true).append(true).create(true).open(mount.join(name)).unwrap()
+    };
+    let upgrade_both = |name: &str, lock: fn(&File, FlockOperation) -> rustix::io::Result<()>| {
+        let [first, second] = mounts.each_ref().map(|mount| open(mount, name));
+        lock(&first, FlockOperation::LockShared).unwrap();
+        lock(&second, FlockOperation::LockShared).unwrap();
+        let upgrade = |file: File| {
+            let (sender, outcome) = std::sync::mpsc::channel();
+            std::thread::spawn(move || {
+                let upgraded = lock(&file, FlockOperation::LockExclusive);
+                lock(&file, FlockOperation::Unlock).unwrap();
+                sender.send(upgraded)
+            });
+            outcome
+        };
+        let waiting = upgrade(first);
+        until("it waits", TOO_LONG, || scene.log("a").contains(&format!("lock {name}: waits")).then_some(()));
+        [waiting, upgrade(second)].map(|outcome| outcome.recv_timeout(TOO_LONG).unwrap())
+    };
+    assert_eq!(upgrade_both("flock", |file, how| rustix::fs::flock(file, how)), [Ok(()), Ok(())]);
+    assert_eq!(
+        upgrade_both("fcntl", |file, how| rustix::fs::fcntl_lock(file, how)),
+        [Ok(()), Err(Errno::DEADLK)]
+    );
 }
 
 #[test]
