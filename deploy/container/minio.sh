@@ -52,7 +52,7 @@ if ! mkdir -p "$data" || [ ! -w "$data" ]; then
     fail "the user $(id -u) cannot write to $data: change its owner, or run the container as root as MinIO does (user: \"0:0\")"
 fi
 
-# MinIO looks for a file with a relative name among Docker's secrets, and its image names files that usually do not exist.
+# MinIO looks for a file with a relative name among Docker's secrets. A missing file is ignored if there is a value.
 from_file_or() { # file, value
     for file in "/run/secrets/$1" "$1"; do
         if [ -f "$file" ]; then
@@ -65,7 +65,8 @@ from_file_or() { # file, value
 }
 if [ -z "${EGGS_S3_ACCESS_KEY:-}${EGGS_S3_ACCESS_KEY_FILE:-}" ]; then
     EGGS_S3_ACCESS_KEY=$(from_file_or "${MINIO_ROOT_USER_FILE:-${MINIO_ACCESS_KEY_FILE:-}}" "${MINIO_ROOT_USER:-${MINIO_ACCESS_KEY:-}}")
-    EGGS_S3_SECRET_KEY=$(from_file_or "${MINIO_ROOT_PASSWORD_FILE:-${MINIO_SECRET_KEY_FILE:-}}" "${MINIO_ROOT_PASSWORD:-${MINIO_SECRET_KEY:-}}")
+    password=${MINIO_ROOT_PASSWORD:-${MINIO_SECRET_KEY:-}}
+    EGGS_S3_SECRET_KEY=$(from_file_or "${MINIO_ROOT_PASSWORD_FILE:-${MINIO_SECRET_KEY_FILE:-}}" "$password")
     if [ -z "$EGGS_S3_ACCESS_KEY$EGGS_S3_SECRET_KEY" ]; then
         note "warning: using MinIO's default credentials minioadmin:minioadmin; set MINIO_ROOT_USER and MINIO_ROOT_PASSWORD"
         EGGS_S3_ACCESS_KEY=minioadmin EGGS_S3_SECRET_KEY=minioadmin

@@ -169,7 +169,8 @@ impl Client {
         };
         let added = self.shared.ask_registry(pb::AddAccessKey { key: Some(key) }).await?;
         let key = added.key.unwrap_or_default();
-        // Older registries ignore the fields that they do not know, and only admins get the id that they send.
+        // Older registries ignore the fields that they do not know, and only admins get the id that they
+        // send.
         let problem = if key.umask != new.umask {
             Some("an access key cannot have a umask until all hosts are upgraded")
         } else if chosen.is_some_and(|chosen| *chosen != added.secret) {

@@ -20,7 +20,8 @@ pub struct PublicGrants {
 }
 
 impl PublicGrants {
-    /// Returns the grants that affect a directory, except for those on directories that the caller cannot see.
+    /// Returns the grants that affect a directory, except for those on directories that the caller cannot
+    /// see.
     pub async fn around(callers: &Callers, caller: &Caller, directory: InodeId) -> S3Result<PublicGrants> {
         let mut found = PublicGrants::default();
         let grants = callers.public_grants().await?;

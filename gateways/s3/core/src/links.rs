@@ -8,8 +8,8 @@ use crate::key;
 pub const LINKS_MAX: usize = 40;
 pub const PARENT: &[u8] = b"..";
 
-/// Splits the target of a link into names, which may include [`PARENT`]. Returns `None` for a name that no key
-/// may contain, and for an absolute target, whose meaning depends on where the cluster is mounted.
+/// Splits the target of a link into names, which may include [`PARENT`]. Returns `None` for a name that no
+/// key may contain, and for an absolute target, whose meaning depends on where the cluster is mounted.
 pub fn target_names(target: &Bytes) -> Option<Vec<Bytes>> {
     if target.is_empty() || target.starts_with(b"/") {
         return None;

@@ -1,4 +1,5 @@
-//! The metadata `x-amz-meta-mtime`, in which rclone, s3fs and `eggsctl sync` state a file's modification time.
+//! The metadata `x-amz-meta-mtime`, in which rclone, s3fs and `eggsctl sync` state a file's modification
+//! time.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

@@ -71,7 +71,8 @@ impl Bucket {
         Ok(target.as_ref().and_then(links::target_names))
     }
 
-    /// Returns the key of the object that a key with links stands for, and the time since which it has done so.
+    /// Returns the key of the object that a key with links stands for, and the time since which it has done
+    /// so.
     pub(super) async fn linked_key(&self, key: &Key) -> S3Result<Option<(Key, Time)>> {
         let path = [&key.directories[..], key.file.as_slice()].concat();
         let Some(ResolvedPath { mut names, reached, holders }) = self.resolve(&[], &path).await? else {

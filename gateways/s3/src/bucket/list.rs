@@ -41,7 +41,8 @@ pub(super) struct ListedName {
 }
 
 impl ListedName {
-    /// Returns the time since which the entry has had its key, if its directory has had its path since `above`.
+    /// Returns the time since which the entry has had its key, if its directory has had its path since
+    /// `above`.
     pub fn named_at(&self, above: Time) -> Time {
         self.since.max(above)
     }

@@ -32,8 +32,8 @@ pub(super) fn of_version(file: Metadata, since: Time) -> Metadata {
     Metadata { created_at: since, changed_at: since, ..file }
 }
 
-/// Returns the time that replaces the time of a file's directory entry, if the entry is not what gave the file
-/// its key. `moved` is the result of `Listing::key_since`, which older shards do not record.
+/// Returns the time that replaces the time of a file's directory entry, if the entry is not what gave the
+/// file its key. `moved` is the result of `Listing::key_since`, which older shards do not record.
 pub(super) fn key_time(name: &[u8], moved: Option<Time>) -> Option<Time> {
     moved.or(key::is_beside(name).then_some(Time::ZERO))
 }
@@ -58,8 +58,8 @@ impl Object {
 }
 
 impl Bucket {
-    /// Returns the [`key_time`] of the file that a walk has reached. This costs a request only for a file that
-    /// has had another directory entry as the same version.
+    /// Returns the [`key_time`] of the file that a walk has reached. This costs a request only for a file
+    /// that has had another directory entry as the same version.
     pub(super) async fn key_since(&self, reached: &Reached, name: &Bytes) -> S3Result<Option<Time>> {
         if reached.entry.as_ref().is_none_or(|entry| entry.state().since == 0) {
             return Ok(key_time(name, None));

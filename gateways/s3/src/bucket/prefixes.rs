@@ -1,5 +1,6 @@
 //! Finds the directories that are not common prefixes because there is no key below them. A mount may have
-//! emptied them, or they may contain only special files. A symbolic link counts as a key, without being followed.
+//! emptied them, or they may contain only special files. A symbolic link counts as a key, without being
+//! followed.
 //!
 //! For most directories the stored totals settle the question, with one request to each of their shards. Only
 //! directories without files are searched.

@@ -19,8 +19,8 @@ use crate::callers::{ANONYMOUS, VERY_FRESH};
 use crate::error::{InS3 as _, if_found};
 use crate::public::{self, PublicGrants};
 
-/// How long a request waits for the janitor to apply a new grant to the existing objects. SDKs give up after a
-/// minute. In a larger bucket, the remaining objects become public after the response.
+/// How long a request waits for the janitor to apply a new grant to the existing objects. SDKs give up after
+/// a minute. In a larger bucket, the remaining objects become public after the response.
 const READY_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// The grants for unsigned requests that affect a bucket.

@@ -1,5 +1,6 @@
 //! The features of S3 that no bucket can have. Programs query them to describe a bucket, so the gateway
-//! reports them as not configured, and accepts requests to delete them. The guard rejects requests to set them.
+//! reports them as not configured, and accepts requests to delete them. The guard rejects requests to set
+//! them.
 
 use http::StatusCode;
 use s3s::dto::*;
