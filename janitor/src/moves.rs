@@ -1,7 +1,7 @@
 //! Removes the partial copies left behind when a move to another access area was killed (ADR 0058).
 //!
-//! A process that moves a tree holds a liveness key in a directory next to its copy. That directory has a
-//! policy of its own, so its shard can list it.
+//! A process that moves a file or a tree holds a liveness key in a directory next to its copy. That directory
+//! has a policy of its own, so its shard can list it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -55,7 +55,13 @@ fn is_scratch(place: &pb::DirectoryPlaces) -> bool {
 impl KilledMoveMonitor {
     async fn round(&mut self, context: &JanitorContext) -> Result<(), ClientError> {
         let suspects = std::mem::take(&mut self.without_key);
-        for group in context.client.cluster_map().await?.groups {
+        let map = context.client.cluster_map().await?;
+        // The janitor completes the handover of a move that was killed after requesting it, and needs the
+        // copy for that.
+        if map.has_unfinished_handovers {
+            return Ok(());
+        }
+        for group in map.groups {
             let Ok(shard) = ShardId::try_from(group.group) else { continue };
             if self.searched.get(&shard) == Some(&group.applied_index) {
                 continue;

@@ -17,9 +17,6 @@ use crate::{
     placeholders,
 };
 
-/// Files smaller than this are moved without creating the key that shows that the moving process is alive,
-/// because that would cost more than the copy itself.
-const BRIEF_BYTES: u64 = 1 << 20;
 const MOVER_LIFETIME: Duration = Duration::from_secs(30);
 const UNFINISHED: &str = "a mount has not finished writing it, so nothing was moved; wait until it is closed, or remove it if that mount has crashed (under .eggs-uploads, it is an incomplete S3 upload)";
 
@@ -65,12 +62,16 @@ impl Trees {
         if found.is_file() && lock.is_some_and(|lock| lock != ObjectLock::default()) {
             return Err(Error::refused(from, "operation not permitted: the file is locked"));
         }
-        let (copy, _) = trees.copy_beside(from, found.inode, to).await?;
-        let placed = client.rename(&copy, to, replace).await.about(to);
-        if is_refused(&placed) {
-            let _ = trees.remove_all(&copy).await;
-        }
-        placed?;
+        let (copy, began) = trees.begin_move(from, found.inode, to).await?;
+        let place = async {
+            trees.copy_beside(from, &copy, to, began).await?;
+            let placed = client.rename(&copy, to, replace).await.about(to);
+            if is_refused(&placed) {
+                let _ = trees.remove_all(&copy).await;
+            }
+            placed
+        };
+        trees.while_alive(&copy, Box::pin(place)).await?;
         // Unlink only the inode that was copied, so that a version saved since the copy was made is not
         // deleted.
         above.unlink_expected(from.name().unwrap_or_default(), found.inode).await.about(from)?;
@@ -96,7 +97,28 @@ impl Trees {
         let original = client.resolve(from).await.about(from)?;
         let above = client.directory(&from.parent()).await.about(from)?;
         let _within = Internal(client).move_within(original, &above, &into).await.about(from)?;
-        let (copy, began) = trees.copy_beside(from, original, to).await?;
+        let (copy, began) = trees.begin_move(from, original, to).await?;
+        let place = async {
+            trees.copy_beside(from, &copy, to, began).await?;
+            trees.place_tree(from, &copy, to, replaces, is_wanted).await
+        };
+        let settings = trees.while_alive(&copy, Box::pin(place)).await?;
+        trees.remove_original(from, began, &settings).await?;
+        trees.remove_leftovers(original, &to.parent()).await;
+        Ok(())
+    }
+
+    /// Gives the finished `copy` of the directory `from` its name and the original's settings, or removes it
+    /// if that is refused. Returns the kinds of settings that were transferred.
+    async fn place_tree(
+        &self,
+        from: &ClusterPath,
+        copy: &ClusterPath,
+        to: &ClusterPath,
+        replaces: bool,
+        is_wanted: &(dyn Fn() -> bool + Sync),
+    ) -> Result<BTreeSet<Setting>> {
+        let client = self.client();
         let removed = if !is_wanted() {
             Err(Error::refused(from, "the move was cancelled because its caller is no longer waiting"))
         } else if replaces {
@@ -106,20 +128,18 @@ impl Trees {
         };
         if removed.is_err() {
             // Ignore a cleanup error, because the first failure is more informative.
-            let _ = trees.remove_all(&copy).await;
+            let _ = self.remove_all(copy).await;
         }
         let has_removed = removed?.is_some();
         let placed =
             client.hand_over_to_copy(from.as_bytes(), copy.as_bytes(), to.as_bytes()).await.about(to);
         if is_refused(&placed) {
             if has_removed {
-                let _ = trees.undelete(to, &UndeleteOptions::new()).await;
+                let _ = self.undelete(to, &UndeleteOptions::new()).await;
             }
-            let _ = trees.remove_all(&copy).await;
+            let _ = self.remove_all(copy).await;
         }
-        trees.remove_original(from, began, &placed?).await?;
-        trees.remove_leftovers(original, &to.parent()).await;
-        Ok(())
+        placed
     }
 
     /// Removes from `directory` the copies of `original` that were left by moves whose process was killed.
@@ -141,9 +161,9 @@ impl Trees {
         }
     }
 
-    /// Makes a complete copy under a hidden name, and removes it on failure. Returns the copy's path and the
-    /// instant at which copying began.
-    async fn copy_beside(
+    /// Checks that no mount is writing in the original. Returns the hidden path for the copy, and the instant
+    /// from which the original must not change.
+    async fn begin_move(
         &self,
         from: &ClusterPath,
         original: InodeId,
@@ -155,11 +175,23 @@ impl Trees {
         }
         let began = client.now();
         let copy = to.parent().join(format!("{}{}", copy_prefix(original), began.0).as_bytes());
+        Ok((copy, began))
+    }
+
+    /// Makes a complete copy at the hidden path `copy`, and removes it on failure.
+    async fn copy_beside(
+        &self,
+        from: &ClusterPath,
+        copy: &ClusterPath,
+        to: &ClusterPath,
+        began: Time,
+    ) -> Result {
+        let client = self.client();
         let copied = async {
             let options =
                 CopyOptions { keeps_layouts: true, ..CopyOptions::new().recursive(true).preserve(true) };
             let failures = client.late_failure_count();
-            self.copy(from, &copy, &options).await?;
+            self.copy(from, copy, &options).await?;
             // Flush queued changes, because a client with write delegations on directories may not have sent
             // all parts of the copy yet.
             client.sync().await.about(to)?;
@@ -168,21 +200,17 @@ impl Trees {
             }
             self.check_unchanged(from, began..Time::ZERO, "it was changed while it was being copied").await
         };
-        let copying = Box::pin(copied);
-        let is_brief =
-            !original.is_directory() && client.stat_inode(original).await.about(from)?.size < BRIEF_BYTES;
-        let copied = if is_brief { copying.await } else { self.while_alive(&copy, copying).await };
-        if let Err(error) = copied {
+        let copied = Box::pin(copied).await;
+        if copied.is_err() {
             // Ignore a cleanup error, because the first failure is more informative.
-            let _ = self.remove_all(&copy).await;
-            return Err(error);
+            let _ = self.remove_all(copy).await;
         }
-        Ok((copy, began))
+        copied
     }
 
-    /// Runs `copying` while holding a liveness key next to the copy. If this process dies, the janitor
-    /// removes the copy.
-    async fn while_alive(&self, copy: &ClusterPath, copying: impl Future<Output = Result>) -> Result {
+    /// Runs `work`, which makes the copy and gives it its final name, while holding a liveness key next to
+    /// the copy. If this process dies, the janitor removes the copy.
+    async fn while_alive<T>(&self, copy: &ClusterPath, work: impl Future<Output = Result<T>>) -> Result<T> {
         let client = self.client();
         let sign = [copy.as_bytes(), MOVER].concat();
         let hold = async {
@@ -198,19 +226,23 @@ impl Trees {
         };
         // A full quota or an older cluster may refuse the liveness key. The move also works without that key.
         let guard = hold.await.ok();
-        let mut copying = std::pin::pin!(copying);
-        let mut copied = None;
+        let mut work = std::pin::pin!(work);
+        let mut outcome = None;
         if let Some(guard) = guard {
             tokio::select! {
-                result = &mut copying => copied = Some(result),
+                result = &mut work => outcome = Some(result),
                 () = guard.lost() => {}
             }
             let _ = guard.release().await;
         }
-        let _ = client.rmdir(&sign).await;
-        match copied {
+        // If a failed move could not remove its copy, keep the key's directory, so that the janitor finds it.
+        let has_failed = outcome.as_ref().is_some_and(Result::is_err);
+        if !has_failed || client.stat(copy).await.is_err_and(|error| error.refusal().is_some()) {
+            let _ = client.rmdir(&sign).await;
+        }
+        match outcome {
             Some(result) => result,
-            None => copying.await,
+            None => work.await,
         }
     }
 

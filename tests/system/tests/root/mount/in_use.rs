@@ -1,6 +1,7 @@
 //! Tests that data being read or written through a mount is never destroyed (MT-21, MT-22). The programs are
 //! in `in_use.py`.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -194,9 +195,29 @@ fn move_to_another_area(ctl: &Ctl, cluster: SocketAddr, folder: &Path) {
     drop(ctl.run(["mv", "/moved", "/area/moved"]).code(0));
     assert_eq!(ctl.names("/area"), [other.as_str(), "moved"]);
     assert!(ctl.ok("cat /area/moved/below/new").stdout == fs::read(original).unwrap());
+    ctl.run_with(["put", "-", "/small"], b"small").ok();
+    drop(ctl.run(["mv", "/small", "/area/small"]).code(0));
+    assert_copies_were_guarded(ctl, "/area");
     for (name, ..) in WRITTEN {
         let moved = ctl.ok(&format!("cat /area/moved/older-{name}")).stdout;
         assert!(moved == fs::read(folder.join(name)).unwrap(), "{name}");
+    }
+}
+
+/// Checks in history that the directory by which the janitor finds a killed move has outlived each hidden
+/// copy.
+fn assert_copies_were_guarded(ctl: &Ctl, directory: &str) {
+    let dead = ctl.ok(&format!("ls --dead --json {directory}")).json();
+    let died_at = |entry: &serde_json::Value| {
+        (entry["name"].as_str().unwrap().to_owned(), entry["died_at"].as_str().unwrap().to_owned())
+    };
+    let deaths = BTreeMap::from_iter(dead.as_array().unwrap().iter().map(died_at));
+    // The test itself has made the copies whose names end with `-1`.
+    let is_copy = |name: &str| ["-mover", "-old", "-1"].iter().all(|end| !name.ends_with(end));
+    let copies = Vec::from_iter(deaths.iter().filter(|(name, _)| is_copy(name)));
+    assert!(copies.len() >= 2, "{deaths:?}");
+    for (name, died_at) in copies {
+        assert!(deaths.get(&format!("{name}-mover")) > Some(died_at), "{name}: {deaths:?}");
     }
 }
 
