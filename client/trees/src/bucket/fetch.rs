@@ -55,7 +55,7 @@ struct ImportDirectoryNode {
 }
 
 /// Reports what the bucket has that an import does not copy. This is skipped if the run copied nothing, so
-/// that such a run requests nothing but the listing.
+/// that a repeated run does not repeat the report.
 pub(super) async fn report_extras(job: &BucketSyncJob) -> Result {
     let has_copied = job.summary.lock().copied.files > 0;
     let extras = if has_copied { job.bucket.extras().await } else { Vec::new() };
@@ -177,6 +177,9 @@ impl Visitor for BucketImport {
         while let mut pairs = merge::next_pairs(job, &mut objects, &mut files).await?
             && !pairs.is_empty()
         {
+            for pair in &pairs {
+                entered.broken |= job.run.is_refused(self.check_not_hidden(node, pair, &objects))?;
+            }
             folder_blobs::take(job, &node.key, &mut objects, &mut pairs).await?;
             entered.broken |= job
                 .progress
@@ -238,6 +241,27 @@ impl BucketImport {
         } else {
             Err(Error::refused(self.job.name(key), "skipped: its key is not a valid path"))
         }
+    }
+
+    /// Fails if an object in MinIO hides a directory with its name. MinIO lists such a directory only if it
+    /// has a marker. No S3 request reveals a hidden directory without one.
+    fn check_not_hidden(
+        &self,
+        node: &ImportDirectoryNode,
+        (name, object, _): &Pair,
+        objects: &MergeSide,
+    ) -> Result {
+        let is_hidden = objects.objects_hide_directories
+            && object.is_some()
+            && objects.directories.contains_key(name)
+            && !self.job.options.leaves_out(&node.below, name, true);
+        if !is_hidden {
+            return Ok(());
+        }
+        let key = format!("{}{}/", node.key, String::from_utf8_lossy(name));
+        let reason = "skipped: MinIO does not list the objects in this folder, because an object has the same \
+                      name. Rename that object in MinIO";
+        Err(Error::refused(self.job.name(&key), reason))
     }
 
     /// Passes `made` through, but returns `None` if the name is taken by an entry of the other kind (file or

@@ -91,6 +91,28 @@ impl ObjectAttributes {
         Ok(self)
     }
 
+    /// Returns whether `xattrs` hold the object's tags. Tags that could not be read count as the same.
+    pub fn has_tags_of(&self, xattrs: &Xattrs) -> bool {
+        let stored = record::find(xattrs, TAGS).and_then(|json| serde_json::from_slice::<Tags>(json).ok());
+        self.tags.as_ref().is_none_or(|tags| *tags == stored.unwrap_or_default())
+    }
+
+    fn tags_xattr(&self) -> Option<(Bytes, Bytes)> {
+        let tags = self.tags.as_ref().filter(|tags| !tags.is_empty())?;
+        Some((TAGS.into(), serde_json::to_vec(tags).unwrap_or_default().into()))
+    }
+
+    /// Returns the extended attributes of the file that the object was exported from, but with the object's
+    /// tags if those were changed in the bucket.
+    fn xattrs_of_original(&self, original: &Metadata) -> Xattrs {
+        let mut xattrs = attributes::xattrs_of(original);
+        if self.object.has_tags && !self.has_tags_of(&xattrs) {
+            xattrs.retain(|(name, _)| name != TAGS);
+            xattrs.extend(self.tags_xattr());
+        }
+        xattrs
+    }
+
     pub fn file_mtime(&self) -> Time {
         self.mtime.unwrap_or_else(|| file_time(self.object.modified))
     }
@@ -100,7 +122,7 @@ impl ObjectAttributes {
     /// not state.
     pub fn imported(&self, job: &BucketSyncJob, crc: u32, existing: Option<&Metadata>) -> ImportedAttributes {
         let (mut xattrs, has_all) = match existing.filter(|existing| self.may_be_copy_of(existing)) {
-            Some(original) => (attributes::xattrs_of(original), true),
+            Some(original) => (self.xattrs_of_original(original), true),
             None => self.xattrs(crc),
         };
         let usual = existing.map_or_else(
@@ -173,8 +195,7 @@ impl ObjectAttributes {
         let has_notes = record::find(&xattrs, properties::NOTED).is_some();
         let bare = has_notes.then(|| Record { of: (self.object.size, crc), ..Record::default() });
         xattrs.extend(self.record(crc).or(bare).as_ref().map(Record::to_xattr));
-        let tags = self.tags.as_ref().filter(|tags| !tags.is_empty());
-        xattrs.extend(tags.map(|tags| (TAGS.into(), serde_json::to_vec(tags).unwrap_or_default().into())));
+        xattrs.extend(self.tags_xattr());
         (xattrs, has_all)
     }
 

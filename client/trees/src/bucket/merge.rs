@@ -54,6 +54,8 @@ pub(super) struct MergeSide {
     pub placeholders: BTreeSet<Bytes>,
     /// Whether part of the directory could not be listed. The error has already been reported.
     pub is_broken: bool,
+    /// Whether the server lists nothing below `a/` while an object `a` exists.
+    pub objects_hide_directories: bool,
 }
 
 impl MergeSide {
@@ -69,6 +71,7 @@ impl MergeSide {
             directories: BTreeMap::new(),
             placeholders: BTreeSet::new(),
             is_broken: false,
+            objects_hide_directories: false,
         }
     }
 
@@ -136,6 +139,7 @@ impl MergeSide {
             PageSource::Bucket(key, token) => {
                 let page =
                     job.bucket.list(key, token.take()).await.map_err(|error| job.failure(key, &error))?;
+                self.objects_hide_directories = page.objects_hide_directories;
                 let directories =
                     page.directories.into_iter().filter(|name| name != EXPORT_OWNER || !key.is_empty());
                 self.directories.extend(directories.map(|name| (name.into(), InodeId::NULL)));

@@ -4,6 +4,7 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 
 use eggs_client::CreateOptions;
+use eggs_proto::properties::TAGS;
 use eggs_testkit::{Fault, Software};
 use eggs_tests::{
     bytes, default_disks, files_below, flip_block, reserve_port, runtime, stored_blocks, until_upgraded,
@@ -147,27 +148,10 @@ fn sync_of_unfinished_files_does_not_create_or_modify_objects() {
 #[test]
 fn keys_that_are_not_paths_are_reported_and_the_rest_is_copied() {
     let cloud = Cloud::start(Software::Garage);
-    let ((up, ctl), variables) = (cloud.up_with(&[], &[]), cloud.variables());
-    let user = format!("{}:{}", variables[0].1, variables[1].1);
+    let (up, ctl) = cloud.up_with(&[], &[]);
     let long = "x".repeat(300);
     for key in ["good", "d/good", "d//twice", "marker/", "odd%7Fname", &long] {
-        let mut curl = std::process::Command::new("curl");
-        curl.args([
-            "-sSf",
-            "--noproxy",
-            "*",
-            "--aws-sigv4",
-            "aws:amz:us-east-1:s3",
-            "-u",
-            &user,
-            "-X",
-            "PUT",
-            "-H",
-            "x-amz-content-sha256: UNSIGNED-PAYLOAD",
-        ]);
-        curl.args(["--data-binary", if key.ends_with('/') { "" } else { "text" }])
-            .arg(format!("http://{}/eggs/odd/{key}", cloud.server.address()));
-        drop(eggs_tests::run(&mut curl, b"", eggs_tests::TOO_LONG).code(0));
+        put(&cloud, &format!("odd/{key}"), if key.ends_with('/') { "" } else { "text" });
     }
     let said = ctl.run(["sync", "s3://eggs/odd", "eggs:/a"]).code(1).stderr;
     assert_eq!(said.matches("its key is not a valid path").count(), 3, "{said}");
@@ -189,6 +173,53 @@ fn sync_accepts_empty_bucket_but_rejects_empty_prefix() {
     ctl.ok("sync tree eggs:/a");
     ctl.refused(&format!("sync --delete {bucket} eggs:/a"), &["the source is empty"]);
     assert_eq!(ctl.names("/a"), ["f"]);
+    up.stop();
+}
+
+/// Sends a signed PUT request directly to the server.
+fn put(cloud: &Cloud, target: &str, body: &str) {
+    let variables = cloud.variables();
+    let mut curl = std::process::Command::new("curl");
+    curl.args(["-sSf", "--noproxy", "*", "--aws-sigv4", "aws:amz:us-east-1:s3", "-X", "PUT"]);
+    curl.args(["-u", &format!("{}:{}", variables[0].1, variables[1].1)]);
+    curl.args(["-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD", "--data-binary", body]);
+    curl.arg(format!("http://{}/eggs/{target}", cloud.server.address()));
+    drop(eggs_tests::run(&mut curl, b"", eggs_tests::TOO_LONG).code(0));
+}
+
+#[test]
+fn import_from_minio_notices_changed_tags_and_hidden_folders() {
+    let cloud = Cloud::start(Software::Minio);
+    let (up, ctl) = cloud.up_with(&[], &[]);
+    write(&cloud.path("tree/ours"), "ours");
+    ctl.ok("sync tree eggs:/a");
+    ctl.ok("sync eggs:/a s3://eggs/p");
+    put(&cloud, "p/theirs", "theirs");
+    let import = "sync s3://eggs/p eggs:/b";
+    ctl.ok(import);
+    let runtime = runtime();
+    let client = runtime.block_on(up.client());
+    for (tag, stored) in [
+        ("<Tag><Key>k</Key><Value>1</Value></Tag>", Some(r#"{"k":"1"}"#)),
+        ("<Tag><Key>k</Key><Value>2</Value></Tag>", Some(r#"{"k":"2"}"#)),
+        ("", None),
+    ] {
+        for name in ["ours", "theirs"] {
+            put(&cloud, &format!("p/{name}?tagging="), &format!("<Tagging><TagSet>{tag}</TagSet></Tagging>"));
+        }
+        assert_eq!(ctl.ok(&format!("{import} --json")).json()["copied_files"], 0);
+        for name in ["ours", "theirs"] {
+            let file = runtime.block_on(client.stat(format!("/b/{name}"))).unwrap();
+            let found = file.xattrs.iter().find(|(name, _)| name == TAGS).map(|(_, json)| &json[..]);
+            assert_eq!(found, stored.map(str::as_bytes), "{name}");
+        }
+    }
+
+    for (key, contents) in [("p/both/", ""), ("p/both/below", "below"), ("p/both", "both")] {
+        put(&cloud, key, contents);
+    }
+    let said = ctl.run(import.split(' ')).code(1).stderr;
+    assert!(said.contains("s3://eggs/p/both/: skipped: MinIO does not list"), "{said}");
     up.stop();
 }
 
