@@ -48,7 +48,7 @@ const PROBLEM_BYTES_MAX: usize = 500;
 const BUCKET_AGE_MAX: Duration = Duration::from_secs(3600);
 
 /// A bucket that is kept open between rounds, because it learns its server's requirements from refused
-/// requests. Credentials are read only when it is opened.
+/// requests.
 struct OpenBucket {
     bucket: Bucket,
     opened: Instant,

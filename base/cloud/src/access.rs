@@ -2,7 +2,10 @@
 //!
 //! The default profile is used unless the environment provides both keys and an endpoint.
 
-use crate::profile::{Profile, expand_home};
+use std::sync::Arc;
+
+use crate::key_file::KeyFile;
+use crate::profile::{Profile, ProfileFiles, expand_home};
 use crate::settings::{Environment, unusable};
 use crate::{Provider, Result, Settings};
 
@@ -13,6 +16,8 @@ pub(crate) struct CloudAccess {
     pub id: Option<String>,
     pub key: Option<String>,
     pub token: Option<String>,
+    /// The keys of a profile, which are used if the environment has none.
+    pub key_file: Option<Arc<KeyFile>>,
     pub url: Option<String>,
     pub region: Option<String>,
     /// The trusted CA certificates. If `None`, the system's certificates are used.
@@ -70,9 +75,10 @@ impl CloudAccess {
         };
         let names = ProviderVariables::of(provider);
         let mut access = CloudAccess {
-            id: get(&[names.id], word)?,
+            id: get(&[names.id], unquoted_word)?,
             key: get(&[names.key], word)?,
             token: get(names.token, word)?,
+            key_file: None,
             url: get(names.url, url)?,
             region: get(names.region, word)?,
             issuers: None,
@@ -83,7 +89,7 @@ impl CloudAccess {
             Provider::S3 => access.add_aws_files(needs_keys, environment)?,
             _ => Profile::default(),
         };
-        if needs_keys && (access.id.is_none() || access.key.is_none()) {
+        if needs_keys && access.key_file.is_none() && (access.id.is_none() || access.key.is_none()) {
             let mut message = format!("there are no credentials: set {} and {}", names.id, names.key);
             if !profile.name().is_empty() {
                 message += &format!(", or add keys to the profile '{}' in ~/.aws", profile.name());
@@ -110,29 +116,25 @@ impl CloudAccess {
     /// profile that was used.
     fn add_aws_files(&mut self, needs_keys: bool, environment: Environment<'_>) -> Result<Profile> {
         let lacks_keys = needs_keys && self.id.is_none() && self.key.is_none();
-        let profile = match environment("AWS_PROFILE").or_else(|| environment("AWS_DEFAULT_PROFILE")) {
-            Some(name) => Profile::read(&name, environment)?,
-            None if lacks_keys => Profile::read("default", environment)?,
+        let name = environment("AWS_PROFILE").or_else(|| environment("AWS_DEFAULT_PROFILE"));
+        let files = ProfileFiles::locate(name.as_deref().unwrap_or("default"), environment);
+        let profile = if name.is_some() || lacks_keys {
+            files.read()?
+        } else if needs_keys && self.url.is_none() {
             // Read only the default profile of the AWS config file, and tolerate errors: a daemon may not be
             // allowed to read its home directory.
-            None if needs_keys && self.url.is_none() => Profile::default_config(environment),
-            None => Profile::default(),
-        };
-        let get = |setting: &str, check: SettingValidator| {
-            let name = format!("{setting} of the profile '{}'", profile.name());
-            profile.get(setting).map(|value| check(&name, value)).transpose()
+            files.read_config()
+        } else {
+            Profile::default()
         };
         if lacks_keys {
-            profile.check_has_own_keys()?;
-            self.id = get("aws_access_key_id", word)?;
-            self.key = get("aws_secret_access_key", word)?;
-            self.token = get("aws_session_token", word)?;
+            self.key_file = profile.keys()?.map(|keys| Arc::new(KeyFile::new(files, keys)));
         }
         if self.url.is_none() {
-            self.url = get("endpoint_url", url)?;
+            self.url = profile.validated("endpoint_url", url)?;
         }
         if self.region.is_none() {
-            self.region = get("region", word)?;
+            self.region = profile.validated("region", word)?;
         }
         let bundle = environment("AWS_CA_BUNDLE").or_else(|| profile.get("ca_bundle"));
         if let Some(path) = bundle.filter(|_| !self.is_http()) {
@@ -143,14 +145,22 @@ impl CloudAccess {
 }
 
 /// A function that validates a setting, given its name and value. Its errors never quote the value.
-type SettingValidator = fn(&str, String) -> Result<String>;
+pub(crate) type SettingValidator = fn(&str, String) -> Result<String>;
 
-fn word(name: &str, value: String) -> Result<String> {
+pub(crate) fn word(name: &str, value: String) -> Result<String> {
     if value.bytes().all(|byte| byte.is_ascii_graphic()) {
         Ok(value)
     } else {
         Err(unusable(format!("{name} contains spaces or other invalid characters")))
     }
+}
+
+/// Like [`word`], but also rejects the quotes that `docker --env-file`, for example, leaves in a value.
+fn unquoted_word(name: &str, value: String) -> Result<String> {
+    if ['"', '\''].into_iter().any(|quote| value.starts_with(quote) && value.ends_with(quote)) {
+        return Err(unusable(format!("the value of {name} includes quotes: remove them")));
+    }
+    word(name, value)
 }
 
 fn url(name: &str, value: String) -> Result<String> {

@@ -13,6 +13,7 @@ use futures_util::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
 use object_store::{GetOptions, GetResult, ObjectStoreExt as _, PutMode, PutOptions, PutPayload};
 use tokio::time::{Instant, sleep, timeout_at};
 
+use crate::denial::Permission;
 use crate::description::{Description, ObjectDescription};
 use crate::raw::{self, RequestAmendment};
 use crate::settings::{FIRST_PAUSE, ListableObjectStore, PAUSE_MAX};
@@ -56,7 +57,7 @@ pub type Download = (Object, BoxStream<'static, Result<Bytes>>);
 
 impl Bucket {
     /// Creates a client with credentials from the environment or from a profile in `~/.aws`. Does not send
-    /// any request.
+    /// any request. The keys of a profile are read again whenever the server rejects them.
     pub fn open(address: Address, settings: &Settings) -> Result<Bucket> {
         let store = settings.store(&address, &|name| std::env::var(name).ok())?;
         Ok(Bucket {
@@ -229,7 +230,8 @@ impl Bucket {
                 sent => Ok(sent.map(drop)?),
             }
         });
-        self.send_paced(payload.content_length() as u64, Box::pin(upload)).await
+        let sent = self.send_paced(payload.content_length() as u64, Box::pin(upload)).await;
+        sent.map_err(|error| self.error_of(Permission::Write, error))
     }
 
     /// Deletes an object. Succeeds if the object does not exist.
@@ -246,13 +248,16 @@ impl Bucket {
             };
             match deleted {
                 Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-                deleted => deleted,
+                deleted => deleted.map_err(|error| self.error_of(Permission::Delete, error)),
             }
         })
     }
 
-    pub(crate) async fn get(&self, path: &str, options: GetOptions) -> Result<GetResult> {
-        Ok(self.store.get_opts(&self.address.path(path)?, options).await?)
+    async fn get(&self, path: &str, options: GetOptions) -> Result<GetResult> {
+        match self.store.get_opts(&self.address.path(path)?, options).await.map_err(Error::from) {
+            Err(error) if error.is_denial() => Err(self.explain_denied_read(path, error).await),
+            found => found,
+        }
     }
 
     /// Runs `request`, and retries it with backoff while the server is unavailable. `object_store` retries

@@ -226,7 +226,8 @@ impl Bucket {
             headers: vec![("x-amz-checksum-mode", "ENABLED")],
             ..Default::default()
         });
-        match self.retrying(|| self.get(path, options.clone())).await {
+        let path = self.address.path(path)?;
+        match self.retrying(|| async { Ok(self.store.get_opts(&path, options.clone()).await?) }).await {
             Err(error) if error.kind() == ErrorKind::Away => Err(error),
             found => Ok(found.ok()),
         }

@@ -1,7 +1,7 @@
 //! Errors of bucket requests, with short messages.
 //!
 //! Servers echo access keys and signatures in their responses, so a message includes only the response's
-//! status and error code.
+//! status, its error code and the name of a permission.
 
 use std::fmt;
 
@@ -32,6 +32,8 @@ pub struct Error {
     kind: ErrorKind,
     message: String,
     may_concern_one_key: bool,
+    /// Whether the server has denied the request, and `message` does not name a permission yet.
+    is_denial: bool,
 }
 
 impl Error {
@@ -40,7 +42,38 @@ impl Error {
             kind,
             message: message.into(),
             may_concern_one_key: !matches!(kind, ErrorKind::Unusable | ErrorKind::Away),
+            is_denial: false,
         }
+    }
+
+    pub(crate) fn not_found() -> Error {
+        Error::new(ErrorKind::NotFound, "there is no such object")
+    }
+
+    /// Builds the error for a 403 response that does not blame the keys. `body` is the response's body.
+    fn denial(said: &str, body: &str) -> Error {
+        let message = format!("access is denied ({said}): check that the credentials are valid");
+        let error = Error { kind: ErrorKind::Unusable, message, may_concern_one_key: true, is_denial: true };
+        // Only the server can tell that the missing permission is for the object's encryption key.
+        let named = body
+            .split_once("not authorized to perform: ")
+            .and_then(|(_, rest)| rest.split(|c: char| !c.is_ascii_alphanumeric() && c != ':').next());
+        match named.filter(|named| named.starts_with("kms:")) {
+            Some(permission) => error.naming(permission),
+            None => error,
+        }
+    }
+
+    pub(crate) fn is_denial(&self) -> bool {
+        self.is_denial
+    }
+
+    /// Adds the permission that the request needs to a denial. Returns any other error unchanged.
+    pub(crate) fn naming(mut self, permission: &str) -> Error {
+        if std::mem::take(&mut self.is_denial) {
+            self.message = format!("{} and have the permission {permission}", self.message);
+        }
+        self
     }
 
     pub fn kind(&self) -> ErrorKind {
@@ -71,7 +104,8 @@ impl From<object_store::Error> for Error {
         let answer = causes(&error).find_map(|cause| cause.downcast_ref::<RetryError>());
         // `object_store` reports redirects, and the status of a deletion in Azure, only in the error's text.
         let text = error.to_string();
-        let code = answer.and_then(|answer| word_after("<Code>", answer.body()?)).unwrap_or_default();
+        let body = answer.and_then(RetryError::body).unwrap_or_default();
+        let code = word_after("<Code>", body).unwrap_or_default();
         let status = match error {
             object_store::Error::NotFound { .. } => Some(404),
             object_store::Error::Precondition { .. } => Some(412),
@@ -86,16 +120,22 @@ impl From<object_store::Error> for Error {
             (_, "NoSuchBucket" | "ContainerNotFound") => {
                 (ErrorKind::Unusable, "there is no such bucket".to_owned())
             }
-            (Some(404), _) => (ErrorKind::NotFound, "there is no such object".to_owned()),
+            (Some(404), _) => return Error::not_found(),
             (Some(412 | 416), _) => (ErrorKind::Changed, "the object has changed".to_owned()),
             (_, "InvalidObjectState" | "BlobArchived") => {
                 (ErrorKind::Refused, "the object is archived".to_owned())
             }
-            (Some(401 | 403), _) | (_, "AuthorizationHeaderMalformed" | "ExpiredToken" | "InvalidToken") => (
+            (_, "ExpiredToken") => (
                 ErrorKind::Unusable,
                 format!(
-                    "access is denied ({said}): check the credentials, their permissions, the region and the clock"
+                    "access is denied ({said}): the credentials have expired. New keys are picked up from an AWS \
+                     credentials file, but not from environment variables"
                 ),
+            ),
+            (Some(403), _) if !WRONG_CREDENTIALS.contains(&code) => return Error::denial(said, body),
+            (Some(401 | 403), _) | (_, "AuthorizationHeaderMalformed" | "InvalidToken") => (
+                ErrorKind::Unusable,
+                format!("access is denied ({said}): check the credentials, the region and the clock"),
             ),
             // S3 can fail after it has sent the status 200.
             (Some(status), _) if is_busy(status) || status == 200 || code == "RequestTimeout" => {
@@ -111,19 +151,17 @@ impl From<object_store::Error> for Error {
             ),
         };
         let mut error = Error::new(kind, message);
-        error.may_concern_one_key |=
-            matches!(status, Some(403 | 500 | 503)) && !WRONG_CREDENTIALS.contains(&code);
+        error.may_concern_one_key |= matches!(status, Some(500 | 503));
         error
     }
 }
 
 /// Error codes that come with status 403 and apply to all keys, because the request could not be
 /// authenticated.
-const WRONG_CREDENTIALS: [&str; 6] = [
+const WRONG_CREDENTIALS: [&str; 5] = [
     "InvalidAccessKeyId",
     "SignatureDoesNotMatch",
     "RequestTimeTooSkewed",
-    "ExpiredToken",
     "InvalidToken",
     "AuthenticationFailed",
 ];

@@ -10,12 +10,15 @@
 mod access;
 mod address;
 mod bucket;
+mod denial;
 mod description;
 mod error;
 mod extras;
+mod key_file;
 mod listing;
 mod profile;
 mod raw;
+mod s3_options;
 mod settings;
 mod transport;
 mod upload;

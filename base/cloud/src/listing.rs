@@ -10,6 +10,7 @@ use object_store::list::PaginatedListOptions;
 use object_store::path::Path;
 
 use crate::bucket::etag;
+use crate::denial::Permission;
 use crate::{Bucket, Result};
 
 /// The XML tags that precede a key in S3 and Azure listings. `MARK` is the prefix of a hex-encoded key.
@@ -51,7 +52,8 @@ impl Bucket {
             let asked = Some(&prefix[..]).filter(|prefix| !prefix.is_empty());
             let listed = self
                 .retrying(|| async { Ok(self.store.list_paginated(asked, options.clone()).await?) })
-                .await?;
+                .await
+                .map_err(|error| self.error_of(Permission::List, error))?;
             let name = |path: &Path| Some(key(path).strip_prefix(&prefix)?.to_owned());
             let objects = listed.result.objects.iter().filter_map(|object| {
                 Some(Listed {
@@ -75,7 +77,7 @@ impl Bucket {
     }
 }
 
-fn key(path: &Path) -> String {
+pub(crate) fn key(path: &Path) -> String {
     let escaped = path.as_ref().strip_prefix(MARK).and_then(|hex| HEXLOWER.decode(hex.as_bytes()).ok());
     let Some(escaped) = escaped else { return path.to_string() };
     let escaped = String::from_utf8_lossy(&escaped);

@@ -117,6 +117,8 @@ impl CloudRequestSigner {
             CloudRequestSigner::S3 { credentials, region } => {
                 let Some(credentials) = credentials.upgrade() else { return Ok(()) };
                 let credential = credentials.get_credential().await?;
+                // The request may have been signed with earlier keys that had a token.
+                request.headers_mut().remove("x-amz-security-token");
                 let digest = request.headers().get("x-amz-content-sha256");
                 let digest = digest.and_then(|hex| HEXLOWER.decode(hex.as_bytes()).ok());
                 AwsAuthorizer::new(&credential, "s3", region)

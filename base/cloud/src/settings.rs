@@ -15,6 +15,7 @@ use object_store::{BackoffConfig, ClientOptions, ObjectStore, RetryConfig};
 
 use crate::access::{CloudAccess, ProviderVariables};
 use crate::raw::CloudRequestSigner;
+use crate::s3_options::{S3Options, virtual_endpoint};
 use crate::transport::Connector;
 use crate::{Address, Error, ErrorKind, Provider, Result};
 
@@ -80,7 +81,17 @@ impl Settings {
         // Loading the system's certificates takes time, and fails where there are none.
         let issuers =
             if access.is_http() && !access.uses_identity { Some(Vec::new()) } else { access.issuers.take() };
-        let connector = Connector { timeout: self.timeout, issuers, signer: Arc::default() };
+        let s3_options = if address.provider == Provider::S3 {
+            S3Options::read(environment)?
+        } else {
+            S3Options::default()
+        };
+        if s3_options.is_virtual_hosted {
+            access.url = access.url.map(|url| virtual_endpoint(&url, &address.bucket)).transpose()?;
+        }
+        let key_file = access.key_file.clone();
+        let connector =
+            Connector { timeout: self.timeout, issuers, signer: Arc::default(), key_file, s3_options };
         let names = ProviderVariables::of(address.provider);
         let built = match address.provider {
             Provider::Azure if access.id.is_none() => {
@@ -142,6 +153,12 @@ impl Settings {
         s3 = s3.with_client_options(ClientOptions::new().with_allow_http(access.is_http()));
         if let Some((id, key)) = access.id.zip(access.key) {
             s3 = s3.with_access_key_id(id).with_secret_access_key(key);
+        }
+        if let Some(key_file) = access.key_file {
+            s3 = s3.with_credentials(key_file);
+        }
+        if connector.s3_options.is_virtual_hosted {
+            s3 = s3.with_virtual_hosted_style_request(true);
         }
         let is_google = address.provider == Provider::Google;
         if is_google {
@@ -220,6 +237,7 @@ mod tests {
         for said in [
             refusal("s3://b", &[keys[0], ("AWS_SECRET_ACCESS_KEY", "hidden\r")]),
             refusal("s3://b", &[keys[0], keys[1], ("AWS_ENDPOINT_URL", "http://id:hidden@127.0.0.1")]),
+            refusal("s3://b", &[("AWS_ACCESS_KEY_ID", "\"hidden\""), keys[1]]),
             refusal("az://b", &[("AZURE_STORAGE_ACCOUNT", "a"), ("AZURE_STORAGE_KEY", "hidden!")]),
         ] {
             assert!(!said.contains("hidden"), "{said}");

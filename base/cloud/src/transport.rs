@@ -23,7 +23,9 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_rustls::rustls;
 
 use crate::error::{causes, root_cause};
+use crate::key_file::KeyFile;
 use crate::raw::{self, CloudRequestSigner, RequestAmendment};
+use crate::s3_options::S3Options;
 use crate::settings::PAUSE_MAX;
 use crate::{Error, ErrorKind, description, listing};
 
@@ -45,6 +47,8 @@ pub(crate) struct Connector {
     /// Signs requests again after the transport has modified them. Set once `object_store` has chosen its
     /// credentials.
     pub signer: Arc<OnceLock<CloudRequestSigner>>,
+    pub key_file: Option<Arc<KeyFile>>,
+    pub s3_options: S3Options,
 }
 
 impl HttpConnector for Connector {
@@ -67,6 +71,8 @@ impl HttpConnector for Connector {
             client,
             timeout: self.timeout,
             signer: Arc::clone(&self.signer),
+            key_file: self.key_file.clone(),
+            s3_options: self.s3_options.clone(),
             needs_digests: AtomicBool::new(false),
             header_refusals: AtomicU32::new(0),
         }))
@@ -78,6 +84,8 @@ struct CloudTransport {
     client: reqwest::Client,
     timeout: Duration,
     signer: Arc<OnceLock<CloudRequestSigner>>,
+    key_file: Option<Arc<KeyFile>>,
+    s3_options: S3Options,
     /// Whether the server has accepted a PUT only after a `Content-MD5` header was added.
     needs_digests: AtomicBool,
     /// Number of consecutive objects that the server accepted only without their optional headers.
@@ -91,7 +99,9 @@ type LastSent = Arc<Mutex<Instant>>;
 impl HttpService for CloudTransport {
     async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let is_listing = listing::is_listing(&request);
-        if raw::amend(&mut request).map_err(invalid)? {
+        let is_amended = raw::amend(&mut request).map_err(invalid)?;
+        let has_new_headers = self.s3_options.add_upload_headers(&mut request);
+        if is_amended || has_new_headers {
             self.sign_again(&mut request).await?;
         }
         description::add_expires(&mut request);
@@ -168,9 +178,30 @@ impl CloudTransport {
         Ok(response)
     }
 
+    /// Sends a request. If it fails and the keys in their file have changed, retries it with the new keys.
+    async fn exchange(&self, request: &mut HttpRequest) -> Result<HttpResponse, HttpError> {
+        let Some(key_file) = &self.key_file else { return self.exchange_patiently(request).await };
+        let generation = key_file.generation();
+        // `object_store` signs a request only once for all its retries, so the signature may be outdated.
+        if generation > 0 {
+            self.sign_again(request).await?;
+        }
+        let outcome = self.exchange_patiently(request).await;
+        // A server that rejects the keys of an upload may close the connection before its response is read.
+        if outcome.as_ref().is_ok_and(|response| !matches!(response.status().as_u16(), 400 | 401 | 403)) {
+            return outcome;
+        }
+        key_file.reload().await;
+        if key_file.generation() == generation {
+            return outcome;
+        }
+        self.sign_again(request).await?;
+        self.exchange_patiently(request).await
+    }
+
     /// Sends a request, and retries it if it was a slow upload that failed temporarily. `object_store`
     /// measures its retry timeout from the first attempt, so it would never retry a slow upload itself.
-    async fn exchange(&self, request: &mut HttpRequest) -> Result<HttpResponse, HttpError> {
+    async fn exchange_patiently(&self, request: &mut HttpRequest) -> Result<HttpResponse, HttpError> {
         let began = Instant::now();
         let last_sent = Arc::new(Mutex::new(began));
         let mut outcome = self.attempt(request, &last_sent).await;
@@ -331,6 +362,8 @@ mod tests {
             client,
             timeout: Duration::from_secs(6),
             signer: Arc::default(),
+            key_file: None,
+            s3_options: S3Options::default(),
             needs_digests: false.into(),
             header_refusals: AtomicU32::new(0),
         };

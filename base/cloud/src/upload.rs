@@ -5,6 +5,7 @@ use futures_util::future::BoxFuture;
 use object_store::{MultipartUpload, PutMultipartOptions, PutOptions, PutPayload};
 use tokio::task::JoinSet;
 
+use crate::denial::Permission;
 use crate::{Bucket, Description, Error, ErrorKind, Metadata, Object, Result};
 
 /// Size of a part. An object up to this size is uploaded in one request. Parts are larger only if there would
@@ -138,7 +139,7 @@ impl Upload {
             // whether the object exists.
             let found = self.bucket.head(&self.path).await?;
             if !found.is_some_and(|found| self.is_same(&found)) {
-                return Err(error.into());
+                return Err(self.bucket.error_of(Permission::Write, error));
             }
         }
         drop(self.multipart.take());
@@ -161,13 +162,9 @@ impl Upload {
                 let path = self.bucket.address.path(&self.path)?;
                 let PutOptions { tags, attributes, extensions, .. } = self.description.options();
                 let options = PutMultipartOptions { tags, attributes, extensions };
-                none.insert(
-                    bucket
-                        .retrying(|| async {
-                            Ok(bucket.store.put_multipart_opts(&path, options.clone()).await?)
-                        })
-                        .await?,
-                )
+                let begin = || async { Ok(bucket.store.put_multipart_opts(&path, options.clone()).await?) };
+                let begun = bucket.retrying(begin).await;
+                none.insert(begun.map_err(|error| bucket.error_of(Permission::Write, error))?)
             }
         };
         let part = multipart.put_part(self.filling.drain(..).collect::<PutPayload>());
@@ -181,7 +178,8 @@ impl Upload {
         while self.sending.len() > parts
             && let Some(sent) = self.sending.join_next().await
         {
-            sent.map_err(|error| Error::new(ErrorKind::Away, error.to_string()))??;
+            let sent = sent.map_err(|error| Error::new(ErrorKind::Away, error.to_string()))?;
+            sent.map_err(|error| self.bucket.error_of(Permission::Write, error))?;
         }
         Ok(())
     }

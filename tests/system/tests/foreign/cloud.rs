@@ -4,6 +4,7 @@ mod attributes;
 mod backups;
 mod compat;
 mod copies;
+mod credentials;
 mod encrypted;
 mod export;
 mod holds;

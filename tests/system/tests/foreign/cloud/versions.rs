@@ -9,13 +9,18 @@ use eggs_tests::{TOO_LONG, bytes, run, until};
 use super::export::until_complete;
 use super::{Cloud, MIB, write};
 
-/// Runs MinIO's client, with the alias `server` set to the test server.
-fn mc(cloud: &Cloud, words: &str) {
+pub(super) fn mc(cloud: &Cloud, words: &str) {
+    drop(run(&mut mc_command(cloud, words), b"", TOO_LONG).code(0));
+}
+
+/// Returns a command of MinIO's client, with the alias `server` set to the test server.
+pub(super) fn mc_command(cloud: &Cloud, words: &str) -> Command {
     let [(_, id), (_, secret), ..] = &cloud.variables()[..] else { panic!("no keys") };
     let mut command = Command::new("mc");
     command.env("MC_HOST_server", format!("http://{id}:{secret}@{}", cloud.server.address()));
     command.env("MC_UPDATE", "off").arg("--config-dir").arg(cloud.path("mc"));
-    drop(run(command.args(words.split(' ')), b"", TOO_LONG).code(0));
+    command.args(words.split(' '));
+    command
 }
 
 #[test]
