@@ -11,6 +11,7 @@ use rustix::fs::{AtFlags, CWD, Gid, Mode, OFlags, Timespec, Timestamps, UTIME_OM
 use rustix::io::Errno;
 
 use super::partial::Partial;
+use super::spelling;
 use super::{ShortPath, special_file};
 use crate::NotKept;
 use crate::xattrs::{self, Xattrs};
@@ -93,7 +94,7 @@ impl LocalFileAttributes {
 /// `no_clobber` is set.
 pub(crate) fn check_replaceable(local: &Path, no_clobber: bool) -> std::io::Result<()> {
     match local.symlink_metadata() {
-        Ok(_) if local.is_dir() => Err(Errno::ISDIR.into()),
+        Ok(_) if local.is_dir() && spelling::is_taken(local) => Err(Errno::ISDIR.into()),
         Ok(_) if no_clobber => Err(Errno::EXIST.into()),
         _ => Ok(()),
     }

@@ -70,7 +70,11 @@ impl FromStr for SyncPattern {
 /// Returns the patterns that `text` may stand for, besides itself.
 fn other_spellings(text: &str) -> Vec<String> {
     let trimmed = text.trim();
-    let mut spellings = vec![trimmed.to_owned(), trimmed.nfc().collect(), trimmed.nfd().collect()];
+    let mut spellings = vec![trimmed.to_owned()];
+    // In brackets, a decomposed letter would also match its base letter.
+    if !trimmed.contains('[') {
+        spellings.extend([trimmed.nfc().collect(), trimmed.nfd().collect()]);
+    }
     // Names can contain commas, so only a list of extensions is unambiguous enough to be split.
     let parts = trimmed.split(',').map(str::trim);
     if parts.clone().all(|part| part.starts_with("*.")) && !trimmed.contains(['{', '[']) {
@@ -199,6 +203,7 @@ mod tests {
             ("Smith, John", "Smith, John", true),
             ("log[[:digit:]]", "log7", true),
             ("caf\u{e9}", "cafe\u{301}", true),
+            ("[\u{e4}]*", "ab", false),
             ("", "a", false),
             (".", "a", false),
         ] {
