@@ -60,6 +60,9 @@ class Versions(Run):
             if "VersionId" in arguments or operation == "copy_object":
                 return True
             return bool(ours and theirs) and abs(expiry_date(theirs) - expiry_date(ours)) < timedelta(days=1, minutes=1)
+        if name == "mtime":
+            # A version that becomes current again gets a new `Last-Modified`, and shows its earlier date as metadata.
+            return theirs is None
         if name == "TransitionDefaultMinimumObjectSize":
             return theirs is None
         return beside_minio.is_stated(operation, arguments, name, ours, theirs)

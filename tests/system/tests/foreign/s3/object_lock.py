@@ -44,7 +44,7 @@ def test_only_an_admin_lets_writers_lock(bucket):
         bucket.put("f", **LOCK)
     with refused("InvalidRequest"):
         bucket.put_object_retention(Key="f", Retention=retention(0))
-    assert "policy object-lock" in refusal_of(f"object-lock /{bucket.name}/f --for 1d")
+    assert "`object-lock` policy" in refusal_of(f"object-lock /{bucket.name}/f --for 1d")
     with refused("InvalidBucketState"):
         admin().put_object_lock_configuration(Bucket=bucket.name, ObjectLockConfiguration={"ObjectLockEnabled": "Enabled"})
     with refused("AccessDenied"):
@@ -97,7 +97,7 @@ def test_no_directory_takes_a_locked_version_from_its_key(vault):
         f"publish {top}/stage {top}/d",
         f"publish {stage} {top}",
     ):
-        assert "policy object-lock" in refusal_of(words), words
+        assert "`object-lock` policy" in refusal_of(words), words
 
     mounted = Path(f"mount{top}")
     until((mounted / "d").exists)
@@ -127,7 +127,7 @@ def test_no_undelete_takes_a_locked_version_from_its_key(vault):
         f"undelete --dry-run {top}/d --to {top}/other",
         f"undelete -r --inode {inner} {outside}",
     ):
-        assert "policy object-lock" in refusal_of(words), words
+        assert "`object-lock` policy" in refusal_of(words), words
     eggsctl(f"mkdir {top}/d")
     eggsctl(f"undelete -r --inode {inner} {top}/d/e")
     assert vault.get_object(**version)["Body"].read() == b"locked"
@@ -217,5 +217,5 @@ def test_a_sync_of_other_metadata_makes_a_new_version(vault):
     until(Path(f"mount{source}/f").exists)
     os.setxattr(f"mount{source}/f", "user.key", b"second")
     eggsctl(f"sync eggs:{source} eggs:{top}")
-    assert vault.head_object(Key="f")["Metadata"] == {"key": "second"}
+    assert vault.head_object(Key="f")["Metadata"]["key"] == "second"
     assert vault.head_object(Key="f", VersionId=locked)["Metadata"] == {"key": "first"}
