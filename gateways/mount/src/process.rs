@@ -401,7 +401,14 @@ async fn detach(mount: &RunningMount, mountpoint: &Path, session: &Session, grac
         Err(error) => return tracing::error!(%error, mountpoint = %mountpoint.display(), "cannot unmount"),
     };
     let idle = until(|| !is_used && session.connection.is_alive() && mount.is_unused());
-    if tokio::time::timeout(grace, session.ended.run_until_cancelled(idle)).await.is_err() {
+    if tokio::time::timeout(grace, session.ended.run_until_cancelled(idle)).await.is_ok() {
+        return;
+    }
+    if mount.export.is_some() {
+        // An NFS server never closes all its files. If this is a restart, it continues with the next process.
+        mount.gate.close_when_unused();
+        stop_answering(mount, mountpoint, session, grace).await;
+    } else {
         tracing::warn!("the grace period has expired; disconnecting programs that still use the mount");
     }
 }
@@ -414,6 +421,11 @@ async fn leave(mount: &RunningMount, mountpoint: &Path, session: &Session, grace
     if tokio::time::timeout(HANDOVER_STEP_TIMEOUT, unused).await.is_err() && mount.export.is_none() {
         tracing::warn!("programs still use the mount; their open files will fail");
     }
+    stop_answering(mount, mountpoint, session, grace).await;
+}
+
+/// Closes the gate, and finishes the requests that were read.
+async fn stop_answering(mount: &RunningMount, mountpoint: &Path, session: &Session, grace: Duration) {
     mount.gate.close();
     if session.connection.is_at(mountpoint) {
         RequestReaderGate::wake_readers(mountpoint);

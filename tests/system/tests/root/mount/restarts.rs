@@ -413,13 +413,15 @@ struct Systemd {
     socket: UnixDatagram,
     folder: PathBuf,
     kept: Vec<OwnedFd>,
+    /// Additional options of the mount.
+    options: &'static [&'static str],
 }
 
 impl Systemd {
     fn new(folder: &Path) -> Systemd {
         let socket = UnixDatagram::bind(folder.join("notify")).unwrap();
         socket.set_read_timeout(Some(TOO_LONG)).unwrap();
-        Systemd { socket, folder: folder.to_owned(), kept: Vec::new() }
+        Systemd { socket, folder: folder.to_owned(), kept: Vec::new(), options: &[] }
     }
 
     fn start(&mut self, up: &Up, directory: &str) -> Process {
@@ -429,6 +431,7 @@ impl Systemd {
         let mut shell = Command::new("bash");
         shell.arg("-c").arg(format!(r#"LISTEN_PID=$$ exec "$0" "$@"{}"#, moves.collect::<String>()));
         shell.arg(binary("eggsctl")).args(["mount", "--foreground", "--cache-dir", "cache", "m", directory]);
+        shell.args(self.options);
         shell.current_dir(&self.folder).env("EGGS_SHUCKLE", up.address().to_string());
         shell.env("NOTIFY_SOCKET", self.folder.join("notify")).env("WATCHDOG_USEC", "500000");
         shell.env("LISTEN_FDS", passed.len().to_string());
@@ -511,6 +514,39 @@ fn systemd_stores_fuse_connection_and_receives_watchdog_pings() {
     // This time, no copy of the mount keeps the connection alive.
     restart(&mut process, &mut systemd, "/volume");
     assert_eq!(names(&mount.mountpoint), all);
+    up.stop();
+}
+
+/// MT-26.
+#[test]
+fn exported_file_keeps_unsynced_writes_through_a_restart_by_systemd() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let mount = InBackground::new(&up.ctl(), folder.path());
+    let mut systemd = Systemd { options: &["--nfs", "--grace", "5s"], ..Systemd::new(folder.path()) };
+    let mut process = systemd.start(&up, "/");
+    let _watchdog = Watchdog::over(&mount.mountpoint);
+    // Another process has the file open, because a child of the test would close a copy of the descriptor, and
+    // wait for the mount, before it could become the next mount process.
+    let script = "exec 3> m/f; printf before >&3; echo written; read -r _ < go; printf ' and after' >&3";
+    let go = folder.path().join("go");
+    rustix::fs::mkfifoat(rustix::fs::CWD, &go, rustix::fs::Mode::RWXU).unwrap();
+    let mut writer =
+        Process::spawn("writer", Command::new("bash").args(["-ec", script]).current_dir(folder.path()));
+    writer.wait_for("the first write", TOO_LONG, |line| (line == "written").then_some(()));
+    process.signal(Signal::TERM);
+    // The process blocks if its watchdog pings are not read.
+    systemd.socket.set_nonblocking(true).unwrap();
+    until("the end of the process", TOO_LONG, || {
+        while systemd.socket.recv(&mut [0; 256]).is_ok() {}
+        (!process.is_running()).then_some(())
+    });
+    systemd.socket.set_nonblocking(false).unwrap();
+    assert!(process.wait(TOO_LONG).success(), "{}", process.said());
+    let _process = systemd.start(&up, "/");
+    fs::write(go, "\n").unwrap();
+    writer.wait_for_success(TOO_LONG);
+    assert_eq!(up.ctl().ok("cat /f").text(), "before and after");
     up.stop();
 }
 
