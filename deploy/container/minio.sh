@@ -14,6 +14,29 @@ server:*) ;;
 *) fail "this image supports only \`minio server\`: use eggsctl for everything else" ;;
 esac
 
+# As in MinIO, the file has lines of NAME=VALUE that override the environment. It is never executed.
+load_variables() { # file
+    [ -f "$1" ] || fail "MINIO_CONFIG_ENV_FILE names $1, which is not a file"
+    [ -r "$1" ] || fail "the user $(id -u) cannot read $1"
+    lines=$(sed -E '1s/^\xef\xbb\xbf//; s/^[[:space:]]*(export[[:space:]]+)?//; s/[[:space:]]+$//' "$1")
+    number=0
+    while IFS= read -r line; do
+        number=$((number + 1))
+        name=${line%%=*} value=${line#*=}
+        case $line in '' | '#'*) continue ;; esac
+        case $name in "$line" | '' | *[!A-Za-z0-9_]*) fail "line $number of $1 is not NAME=VALUE" ;; esac
+        case $value in \"*\" | \'*\') value=${value#?} && value=${value%?} ;; esac
+        case $name in MINIO_*) export "$name=$value" ;; esac
+    done <<END
+$lines
+END
+}
+# MinIO's image sets the variable to config.env, which need not exist.
+variables=${MINIO_CONFIG_ENV_FILE:-config.env}
+if [ "$variables" != config.env ] || [ -e "$variables" ]; then
+    load_variables "$variables"
+fi
+
 address=${MINIO_ADDRESS:-:9000} certificates='' data=''
 while [ $# -gt 0 ]; do
     case $1 in
@@ -53,23 +76,27 @@ if ! mkdir -p "$data" || [ ! -w "$data" ]; then
 fi
 
 # MinIO looks for a file with a relative name among Docker's secrets. A missing file is ignored if there is a value.
-from_file_or() { # file, value
-    for file in "/run/secrets/$1" "$1"; do
+from_file_or() { # file, the file's default name in MinIO's image, value
+    for file in "/run/secrets/${1:-$2}" "${1:-$2}"; do
         if [ -f "$file" ]; then
+            grep -q '[^[:space:]]' "$file" || fail "the file $file is empty or unreadable"
             cat "$file"
             return
         fi
     done
-    [ -z "$1" ] || [ -n "$2" ] || fail "the file $1 does not exist"
-    printf %s "$2"
+    [ -z "$1" ] || [ -n "$3" ] || fail "the file $1 does not exist"
+    printf %s "$3"
 }
-if [ -z "${EGGS_S3_ACCESS_KEY:-}${EGGS_S3_ACCESS_KEY_FILE:-}" ]; then
-    EGGS_S3_ACCESS_KEY=$(from_file_or "${MINIO_ROOT_USER_FILE:-${MINIO_ACCESS_KEY_FILE:-}}" "${MINIO_ROOT_USER:-${MINIO_ACCESS_KEY:-}}")
+if [ -z "${EGGS_S3_ACCESS_KEY:-}${EGGS_S3_ACCESS_KEY_FILE:-}${EGGS_S3_SECRET_KEY:-}${EGGS_S3_SECRET_KEY_FILE:-}" ]; then
+    user=${MINIO_ROOT_USER:-${MINIO_ACCESS_KEY:-}}
+    EGGS_S3_ACCESS_KEY=$(from_file_or "${MINIO_ROOT_USER_FILE:-${MINIO_ACCESS_KEY_FILE:-}}" access_key "$user")
     password=${MINIO_ROOT_PASSWORD:-${MINIO_SECRET_KEY:-}}
-    EGGS_S3_SECRET_KEY=$(from_file_or "${MINIO_ROOT_PASSWORD_FILE:-${MINIO_SECRET_KEY_FILE:-}}" "$password")
+    EGGS_S3_SECRET_KEY=$(from_file_or "${MINIO_ROOT_PASSWORD_FILE:-${MINIO_SECRET_KEY_FILE:-}}" secret_key "$password")
     if [ -z "$EGGS_S3_ACCESS_KEY$EGGS_S3_SECRET_KEY" ]; then
         note "warning: using MinIO's default credentials minioadmin:minioadmin; set MINIO_ROOT_USER and MINIO_ROOT_PASSWORD"
         EGGS_S3_ACCESS_KEY=minioadmin EGGS_S3_SECRET_KEY=minioadmin
+    elif [ -z "$EGGS_S3_ACCESS_KEY" ] || [ -z "$EGGS_S3_SECRET_KEY" ]; then
+        fail "set both MINIO_ROOT_USER and MINIO_ROOT_PASSWORD"
     fi
     export EGGS_S3_ACCESS_KEY EGGS_S3_SECRET_KEY
 fi

@@ -39,7 +39,10 @@ fn start_as_minio() -> Cluster {
     let key = Key { id: "minio-root".to_owned(), secret: "minio-passphrase".to_owned() };
     fs::create_dir_all(folder.path().join("volume/by-mkdir")).unwrap();
     let mut command = server(folder.path(), address);
-    command.env("MINIO_ROOT_USER", &key.id).env("MINIO_ROOT_PASSWORD", &key.secret);
+    let variables = folder.path().join("variables");
+    fs::write(&variables, format!("# A comment\n\nexport MINIO_ROOT_PASSWORD=\"{}\"\r\n", key.secret))
+        .unwrap();
+    command.env("MINIO_ROOT_USER", &key.id).env("MINIO_CONFIG_ENV_FILE", variables);
     command.env("MINIO_DEFAULT_BUCKETS", "by-variable");
     let up = Up::ready(Process::spawn("server", &mut command), &folder.path().join("volume/.eggsfs"));
     runtime().block_on(async { until_upgraded(&up.client().await).await });
@@ -54,6 +57,25 @@ fn volume_with_minios_data_is_rejected() {
     fs::create_dir_all(folder.path().join("volume/.minio.sys")).unwrap();
     let refusal = run(&mut server(folder.path(), reserve_port()), b"", TOO_LONG).code(2);
     assert!(refusal.stderr.contains("has MinIO's data"), "{}", refusal.stderr);
+}
+
+#[test]
+fn incomplete_credentials_never_become_the_default_ones() {
+    let folder = scratch();
+    fs::write(folder.path().join("empty"), "\n").unwrap();
+    fs::write(folder.path().join("script"), "MINIO_ROOT_USER=admin\nsource other\n").unwrap();
+    for (name, value, message) in [
+        ("MINIO_CONFIG_ENV_FILE", "missing", "is not a file"),
+        ("MINIO_CONFIG_ENV_FILE", "script", "line 2 of script"),
+        ("MINIO_ROOT_USER_FILE", "missing", "does not exist"),
+        ("MINIO_SECRET_KEY_FILE", "empty", "is empty"),
+        ("MINIO_ACCESS_KEY", "admin", "set both"),
+        ("MINIO_ROOT_PASSWORD", "passphrase", "set both"),
+    ] {
+        let mut command = server(folder.path(), reserve_port());
+        let refusal = run(command.current_dir(folder.path()).env(name, value), b"", TOO_LONG).code(2);
+        assert!(refusal.stderr.contains(message), "{name}: {}", refusal.stderr);
+    }
 }
 
 #[test]
