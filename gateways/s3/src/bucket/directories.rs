@@ -4,7 +4,9 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use eggs_client::{AttributeChanges, Death, Directory, Metadata, MoreAttributes, Reached};
+use eggs_proto::properties::SOURCE_ETAG;
 use eggs_s3_core::key::UPLOADS;
+use eggs_s3_core::mtime;
 use eggs_s3_core::record::{self, IMPLIED, RECORD, TAGS, Xattrs, is_metadata};
 use s3s::{S3Result, s3_error};
 
@@ -117,6 +119,9 @@ fn dropped(object: &Metadata, new: &Xattrs) -> Vec<Bytes> {
     let is_ours = |xattr: &&(Bytes, Bytes)| {
         (is_metadata(&xattr.0) && !record::is_hidden_metadata(xattr)) || xattr.0 == RECORD || xattr.0 == TAGS
     };
-    let names = object.xattrs.iter().filter(is_ours).map(|(name, _)| name);
+    // The mark of an import would make the file's own time hide the stated one (`Object::date`).
+    let hides_date = |name: &Bytes| name == SOURCE_ETAG && mtime::stated(new).is_some();
+    let names =
+        object.xattrs.iter().filter(|xattr| is_ours(xattr) || hides_date(&xattr.0)).map(|(name, _)| name);
     names.filter(|name| new.iter().all(|(kept, _)| kept != *name)).cloned().collect()
 }

@@ -15,12 +15,15 @@ use s3s::{S3ErrorCode, S3Result, s3_error};
 
 use super::uploads::{OpenMultipartUpload, no_upload};
 use super::{OperationContext, lifecycle, lock, put, room, tags, versioning};
-use crate::bucket::{Bucket, Found, Object, Written, seconds};
+use crate::bucket::{Bucket, Found, Object, TRIES_MAX, Written, seconds};
 use crate::error::InS3 as _;
 use crate::sums::{self, Claims, Hasher, Sums, with_sum};
 
 /// The amount that a copying writer reads at a time, including the rest of the affected cells.
 const READ_BYTES: u64 = 16 << 20;
+/// An object of up to this size is copied in order to change its date, if it cannot share its data. The
+/// smallest files never share theirs.
+const REDATED_BYTES_MAX: u64 = 256 << 10;
 
 fn source_bucket<'a>(call: &'a OperationContext, named: &'a str) -> &'a str {
     call.source_bucket.as_deref().unwrap_or(named)
@@ -141,14 +144,24 @@ async fn properties(
 }
 
 pub async fn object(call: &mut OperationContext, input: CopyObjectInput) -> S3Result<CopyObjectOutput> {
+    for _ in 0..TRIES_MAX {
+        if let Some(output) = Box::pin(try_object(call, &input)).await? {
+            return Ok(output);
+        }
+    }
+    Err(s3_error!(SlowDown, "other clients keep changing this key"))
+}
+
+/// Returns `None` if the object is copied onto itself, and has got other contents since it was read.
+async fn try_object(call: &OperationContext, input: &CopyObjectInput) -> S3Result<Option<CopyObjectOutput>> {
     let bucket = call.bucket(&input.bucket).await?;
     let key = Key::parse(&input.key).s3()?;
     let (found, copy_source_version_id) = source(call, &input.copy_source).await?;
     let Found { object, reader, directory, name, .. } = found;
     let size = object.metadata.size;
-    let conditions = call.conditions("");
+    let mut conditions = call.conditions("");
     let has_new_metadata = replaces(call, "x-amz-metadata-directive")?;
-    let new_metadata = has_new_metadata.then(|| input.metadata.unwrap_or_default());
+    let new_metadata = has_new_metadata.then(|| input.metadata.clone().unwrap_or_default());
     let algorithm = Claims::of(&call.headers)?.algorithm;
     let mut new = properties(call, &object, reader.as_ref(), new_metadata, algorithm).await?;
     let record = new.record.clone();
@@ -167,22 +180,37 @@ pub async fn object(call: &mut OperationContext, input: CopyObjectInput) -> S3Re
         lock::refuse_for_directory(call)?;
     }
     new.is_in_place = is_itself && !makes_version;
+    if new.is_in_place {
+        conditions.allow_write(Some(&record.etag)).s3()?;
+    }
     // A change of attributes updates `Last-Modified` and the age for expiry through the modification time. A
-    // copy with a date of its own therefore needs a new file.
-    if new.is_in_place && (new.date.is_none() || name.is_none()) {
+    // copy with a date of its own therefore needs a new file. If that would mean copying much data, the date
+    // is kept only as metadata.
+    let has_date = new.date.is_some() && name.is_some();
+    let is_redated = new.is_in_place
+        && has_date
+        && (size <= REDATED_BYTES_MAX || borrows(&directory, reader.as_ref()).await?);
+    if new.is_in_place && !is_redated {
         // This rejects any requested lock, because there is no versioning here.
         lock::asked(call, &directory)?;
-        conditions.allow_write(Some(&record.etag)).s3()?;
+        new.xattrs.retain(|(name, _)| name != record::RECORD);
+        new.xattrs.push(Record { is_dated: false, ..new.record }.to_xattr());
         bucket.replace_xattrs(&object.metadata, new.xattrs).await?;
     } else if key.file.is_none() && size == 0 && !conditions.limit_writes() {
         bucket.put_directory(&key.directories, new.xattrs).await?;
     } else {
-        if new.is_in_place {
+        let is_in_place = new.is_in_place;
+        if is_in_place {
+            // The old contents must not replace newer ones.
+            conditions = Conditions { if_match: Some(&record.etag), ..Conditions::default() };
             let hidden = object.xattrs().into_iter().filter(record::is_hidden_metadata);
             let hidden = hidden.filter(|(name, _)| new.xattrs.iter().all(|(given, _)| given != name));
             new.xattrs.extend(hidden.collect::<Vec<_>>());
         }
-        let written = Box::pin(write(call, &bucket, &key, reader.as_ref(), new)).await?;
+        let written = match Box::pin(write(call, (&bucket, &key, &conditions), reader.as_ref(), new)).await {
+            Err(error) if is_in_place && *error.code() == S3ErrorCode::PreconditionFailed => return Ok(None),
+            written => written?,
+        };
         version_id = versioning::id_of_upload(written.id);
         expiration = lifecycle::of_written(&bucket, &input.key, &written).await;
     }
@@ -195,26 +223,24 @@ pub async fn object(call: &mut OperationContext, input: CopyObjectInput) -> S3Re
             last_modified: Some(SystemTime::now().into()),
         }
     );
-    Ok(CopyObjectOutput {
+    Ok(Some(CopyObjectOutput {
         copy_object_result: Some(result),
         copy_source_version_id,
         version_id,
         expiration,
         ..Default::default()
-    })
+    }))
 }
 
 /// Publishes a new file with all bytes of `source`.
 async fn write(
     call: &OperationContext,
-    bucket: &Bucket,
-    key: &Key,
+    (bucket, key, conditions): (&Bucket, &Key, &Conditions<'_>),
     source: Option<&FileReader>,
     new: CopyProperties,
 ) -> S3Result<Written> {
     let size = source.map_or(0, FileReader::size);
-    let conditions = call.conditions("");
-    let mut place = bucket.place(key, &conditions, true).await?;
+    let mut place = bucket.place(key, conditions, true).await?;
     place.is_private =
         !new.is_in_place && source.is_some_and(|source| bucket.would_widen(&place, source.metadata()));
     let mut asked = None;
@@ -240,7 +266,7 @@ async fn write(
         Ok(writer)
     };
     let written = written.await;
-    lock::publish(call, asked, (bucket, key, &conditions), place, written).await
+    lock::publish(call, asked, (bucket, key, conditions), place, written).await
 }
 
 pub async fn part(call: &mut OperationContext, input: UploadPartCopyInput) -> S3Result<UploadPartCopyOutput> {

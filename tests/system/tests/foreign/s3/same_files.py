@@ -3,6 +3,7 @@
 import json
 import os
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from botocore import UNSIGNED
@@ -38,6 +39,30 @@ def test_a_stated_time_is_the_date_of_the_file_but_not_last_modified(bucket):
         assert head["LastModified"].timestamp() >= began
     bucket.put("odd", Metadata={"mtime": "soon"})
     assert bucket.head_object(Key="odd")["Metadata"] == {"mtime": "soon"}
+
+
+def touch(bucket, key):
+    bucket.copy_object(Key=key, CopySource=f"{bucket.name}/{key}", MetadataDirective="REPLACE", Metadata=IN_2019)
+
+
+def test_setting_a_time_never_restores_old_contents(bucket):
+    bucket.put("key", b"first")
+    with ThreadPoolExecutor() as pool:
+        for number in range(20):
+            touches = [pool.submit(touch, bucket, "key") for _ in range(3)]
+            bucket.put("key", b"%d" % number)
+            for touched in touches:
+                touched.result()
+            assert bucket.get("key") == b"%d" % number
+
+
+def test_setting_a_time_copies_no_data(bucket):
+    eggsctl(f"policy set /{bucket.name} share=off")
+    bucket.put("key", bytes(1 << 20), Metadata={"mtime": "1000000000"})
+    inode = json.loads(eggsctl(f"stat --json /{bucket.name}/key"))["inode"]
+    touch(bucket, "key")
+    assert json.loads(eggsctl(f"stat --json /{bucket.name}/key"))["inode"] == inode
+    assert bucket.head_object(Key="key")["Metadata"] == IN_2019
 
 
 def test_a_date_from_a_mount_is_metadata(bucket):
