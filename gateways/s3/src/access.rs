@@ -25,12 +25,12 @@ pub struct GatewayAccessCheck {
 
 /// Returns the caller if its access key allows the operation. A cluster that requires no login ignores access
 /// tokens (passes), so the gateway checks the key's role itself.
-pub async fn permitted(callers: &Callers, id: &str, operation: Operation) -> S3Result<Arc<Caller>> {
+pub async fn permitted(callers: &Callers, signer: &Signer, operation: Operation) -> S3Result<Arc<Caller>> {
     let may =
         |caller: &Caller| if operation.changes { caller.key.may_write() } else { caller.key.may_read() };
-    let mut caller = callers.caller(id, FRESH).await?;
+    let mut caller = callers.caller(signer, FRESH).await?;
     if !may(&caller) || operation.name == "ListBuckets" {
-        caller = callers.caller(id, VERY_FRESH).await?;
+        caller = callers.caller(signer, VERY_FRESH).await?;
     }
     if !may(&caller) {
         return Err(with_code("AccessDenied", format!("this key is not allowed to {}", operation.name)));
@@ -47,21 +47,21 @@ impl S3Access for GatewayAccessCheck {
         let operation =
             Head { headers: &as_text(cx.headers())?, query: &query }.operation(cx.s3_op().name()).s3()?;
         let _ = exchange.operation.set(operation.name);
-        let Signer(id) = cx.extensions_mut().remove().ok_or_else(|| s3_error!(AccessDenied))?;
+        let signer = cx.extensions_mut().remove::<Signer>().ok_or_else(|| s3_error!(AccessDenied))?;
         let bucket = cx.s3_path().get_bucket_name();
         if operation.changes && bucket.is_some_and(|name| key::bucket(name).1.is_some()) {
             return Err(s3_error!(AccessDenied, "a snapshot cannot be changed"));
         }
-        if id == ANONYMOUS && operation.lists() && !self.anonymous_lists {
+        if signer.id == ANONYMOUS && operation.lists() && !self.anonymous_lists {
             return Err(s3_error!(AccessDenied, "this gateway allows listing only for signed requests"));
         }
-        let caller = permitted(&self.callers, &id, operation).await?;
+        let caller = permitted(&self.callers, &signer, operation).await?;
         if let (Some(page), Some(bucket)) = (&exchange.page, bucket) {
             page.obey_rules(&caller, bucket, form).await?;
         }
         // A bucket policy may allow getting objects, but no other read.
         if let Some(bucket) =
-            bucket.filter(|_| id == ANONYMOUS && !operation.changes && !operation.only_gets())
+            bucket.filter(|_| signer.id == ANONYMOUS && !operation.changes && !operation.only_gets())
         {
             let prefix = query.iter().find(|(name, _)| name == "prefix").filter(|_| operation.lists());
             let path = cx.s3_path().get_object_key().or(prefix.map(|(_, prefix)| prefix.as_str()));
@@ -74,7 +74,7 @@ impl S3Access for GatewayAccessCheck {
             let object = cx.s3_path().get_object_key().unwrap_or_default();
             public::check_readable(&self.callers, &caller, bucket, object).await?;
         }
-        let key = KeyInUse { callers: self.callers.clone(), id };
+        let key = KeyInUse { callers: self.callers.clone(), signer };
         cx.extensions_mut().insert((caller, key));
         Ok(())
     }

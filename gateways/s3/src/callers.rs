@@ -133,9 +133,26 @@ impl Callers {
         self.root_key.as_deref().filter(|root| root.key.id == id)
     }
 
-    /// Maps the key id of a verified signature to the corresponding key in the cluster.
-    pub fn signer(&self, id: &str) -> Signer {
-        Signer(self.root_key(id).map_or(id, |root| &root.stored_id).to_owned())
+    /// Returns the key in the cluster for a signature that was verified with this id and secret.
+    pub async fn signer(&self, id: &str, secret: &SecretKey) -> S3Result<Signer> {
+        if let Some(root) = self.root_key(id) {
+            return Ok(Signer { id: root.stored_id.clone(), added_at: None });
+        }
+        let known = self.key(id, FRESH).await?;
+        // The key may have been replaced since its secret was read.
+        if known.key.secret != secret.expose() {
+            return Err(no_such_key());
+        }
+        Ok(Signer { id: id.to_owned(), added_at: Some(known.key.key.added_at) })
+    }
+
+    /// Returns the key that has signed a request. Fails if another key has taken its id.
+    async fn key_of(&self, signer: &Signer, age_max: Duration) -> S3Result<Locked> {
+        let known = self.key(&signer.id, age_max).await?;
+        if signer.added_at.is_some_and(|added_at| added_at != known.key.key.added_at) {
+            return Err(no_such_key());
+        }
+        Ok(known)
     }
 
     /// Whether the registry answers, and still has the root key.
@@ -150,8 +167,8 @@ impl Callers {
     }
 
     /// Returns the caller with this access key, based on what the registry reported at most `age_max` ago.
-    pub async fn caller(&self, id: &str, age_max: Duration) -> S3Result<Arc<Caller>> {
-        let mut known = self.key(id, age_max).await?;
+    pub async fn caller(&self, signer: &Signer, age_max: Duration) -> S3Result<Arc<Caller>> {
+        let mut known = self.key_of(signer, age_max).await?;
         if let Some(caller) = &known.caller {
             return Ok(Arc::clone(caller));
         }
@@ -190,7 +207,8 @@ impl Callers {
         if caller.key.key.id != ANONYMOUS {
             return Ok(Arc::clone(caller));
         }
-        let public = self.caller(ANONYMOUS_HISTORY, FRESH).await?;
+        let signer = Signer { id: ANONYMOUS_HISTORY.to_owned(), added_at: None };
+        let public = self.caller(&signer, FRESH).await?;
         if public.key.may_read() { Ok(public) } else { Err(unknown(ANONYMOUS_HISTORY)) }
     }
 
@@ -218,6 +236,10 @@ impl Callers {
             known.was_answered = matches!(answer, Ok(Ok(_)));
             match answer {
                 Ok(Ok(Some(key))) => {
+                    // A new key with the same id may belong to another user.
+                    if key.key.added_at != known.key.key.added_at {
+                        known.client = None;
+                    }
                     known.key = key;
                     known.caller = None;
                 }
@@ -269,14 +291,14 @@ impl Callers {
 #[derive(Debug, Clone)]
 pub struct KeyInUse {
     pub callers: Callers,
-    pub id: String,
+    pub signer: Signer,
 }
 
 impl KeyInUse {
-    /// Fails if the access key was removed. The cluster would not notice, because requests carry the access
-    /// token (pass) of the key's user.
+    /// Fails if the access key was removed or replaced. The cluster would not notice, because requests carry
+    /// the access token (pass) of the key's user.
     pub async fn check(&self) -> S3Result<()> {
-        self.callers.key(&self.id, FRESH).await.map(drop)
+        self.callers.key_of(&self.signer, FRESH).await.map(drop)
     }
 }
 

@@ -27,7 +27,7 @@ use s3s::{Body, S3Error, S3Result, StdError, s3_error};
 
 use crate::address::{BucketAddress, ESCAPED};
 use crate::body::Outcome;
-use crate::callers::{ANONYMOUS, Callers};
+use crate::callers::Callers;
 use crate::error::{InS3 as _, damaged, with_code};
 use crate::operations::{BODY_BYTES_MAX, Query};
 use crate::signature::Signer;
@@ -98,7 +98,7 @@ async fn read_fields(headers: &HeaderMap, body: &mut Body) -> S3Result<(PostForm
 /// Returns the identity that the form acts as, and the allowed sizes of its file.
 async fn authorize(form: &PostForm, callers: &Callers) -> S3Result<(Signer, RangeInclusive<u64>)> {
     let Some(signature) = form.signature().s3()? else {
-        return Ok((Signer(ANONYMOUS.to_owned()), 0..=BODY_BYTES_MAX));
+        return Ok((Signer::anonymous(), 0..=BODY_BYTES_MAX));
     };
     let secret = callers.get_secret_key(signature.key_id).await?;
     if !is_valid_signature(&signature, secret.expose()) {
@@ -111,7 +111,7 @@ async fn authorize(form: &PostForm, callers: &Callers) -> S3Result<(Signer, Rang
     let policy = Policy::parse(&json).s3()?;
     policy.check(form, SystemTime::now()).s3()?;
     let (least, most) = policy.sizes.into_inner();
-    Ok((callers.signer(signature.key_id), least..=most.min(BODY_BYTES_MAX)))
+    Ok((callers.signer(signature.key_id, &secret).await?, least..=most.min(BODY_BYTES_MAX)))
 }
 
 fn is_valid_signature(signature: &Signature<'_>, secret: &str) -> bool {

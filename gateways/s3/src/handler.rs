@@ -143,14 +143,11 @@ impl S3RequestHandler {
             SignatureVerification::Verified(request) => request.into_parts(),
             SignatureVerification::Refused(response) => return Ok(response),
         };
-        if let Some(Signer(id)) = parts.extensions.remove() {
-            parts.extensions.insert(self.callers.signer(&id));
-        }
         if parts.extensions.get().is_some_and(|query| rewrite::has_xml(&parts, query)) {
             // Check permission before buffering the body, because a caller without rights must not use up
             // memory (S3-5).
-            let Signer(id) = parts.extensions.get().ok_or_else(|| s3_error!(AccessDenied))?;
-            permitted(&self.callers, id, ANY_CHANGE).await?;
+            let signer = parts.extensions.get::<Signer>().ok_or_else(|| s3_error!(AccessDenied))?;
+            permitted(&self.callers, signer, ANY_CHANGE).await?;
             let (xml, reserved) = rewrite::xml(&parts.headers, body, &self.budget).await?;
             parts.extensions.insert(Arc::new(reserved));
             body = xml;

@@ -3,6 +3,7 @@
 //!
 //! A signature covers the request as it was sent, so `rewrite` can only run afterwards.
 
+use eggs_client::Time;
 use http::header::AUTHORIZATION;
 use http::{Extensions, HeaderMap, Method, Request, Response, Uri};
 use s3s::route::S3Route;
@@ -13,9 +14,21 @@ use s3s::{Body, S3, S3Request, S3Response, S3Result, s3_error};
 use crate::address::Domains;
 use crate::callers::{ANONYMOUS, Callers};
 
-/// The id of the access key that has signed a request, or [`ANONYMOUS`].
+/// The access key that has signed a request.
 #[derive(Debug, Clone)]
-pub struct Signer(pub String);
+pub struct Signer {
+    /// The key's id in the cluster, or [`ANONYMOUS`].
+    pub id: String,
+    /// Distinguishes the key from a later one with the same id. `None` if the cluster has no secret for the
+    /// signature, as with the root key.
+    pub added_at: Option<Time>,
+}
+
+impl Signer {
+    pub fn anonymous() -> Signer {
+        Signer { id: ANONYMOUS.to_owned(), added_at: None }
+    }
+}
 
 pub enum SignatureVerification {
     /// The verified request. Its extensions hold the [`Signer`] and any trailers. Its body is decoded, and
@@ -28,11 +41,11 @@ pub struct Verifier(S3Service);
 
 impl Verifier {
     pub fn new(callers: Callers, domains: Domains, names: impl NameValidation) -> Verifier {
-        let mut builder = S3ServiceBuilder::new(RequestEchoRoute);
-        builder.set_auth(callers);
+        let mut builder = S3ServiceBuilder::new(RequestEchoRoute(callers.clone()));
+        builder.set_auth(callers.clone());
         builder.set_host(domains);
         builder.set_validation(names);
-        builder.set_route(RequestEchoRoute);
+        builder.set_route(RequestEchoRoute(callers));
         Verifier(builder.build())
     }
 
@@ -54,7 +67,7 @@ impl Verifier {
 }
 
 /// A route that accepts every request without an invalid signature, and returns the request as the response.
-struct RequestEchoRoute;
+struct RequestEchoRoute(Callers);
 
 impl S3 for RequestEchoRoute {}
 
@@ -69,11 +82,14 @@ impl S3Route for RequestEchoRoute {
     }
 
     async fn call(&self, request: S3Request<Body>) -> S3Result<S3Response<Body>> {
-        let id = request.credentials.map_or(ANONYMOUS.to_owned(), |credentials| credentials.access_key);
+        let signer = match &request.credentials {
+            Some(verified) => self.0.signer(&verified.access_key, &verified.secret_key).await?,
+            None => Signer::anonymous(),
+        };
         let mut echo = S3Response::with_headers(request.input, request.headers);
         echo.headers.remove(AUTHORIZATION);
         echo.extensions = request.extensions;
-        echo.extensions.insert(Signer(id));
+        echo.extensions.insert(signer);
         if let Some(trailers) = request.trailing_headers {
             echo.extensions.insert(trailers);
         }

@@ -1,10 +1,10 @@
 //! Buckets are the directories in the root of an access key.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::UNIX_EPOCH;
 
 use bytes::Bytes;
-use eggs_client::{Directory, InodeId, ListOptions, Refusal, Time, UserRole};
+use eggs_client::{Directory, Grant, InodeId, ListOptions, Refusal, Time, UserRole};
 use eggs_proto::access::Role;
 use eggs_proto::settings::{Setting, check_may_end};
 use eggs_proto::totals;
@@ -15,6 +15,7 @@ use s3s::{S3Error, S3Result, s3_error};
 
 use super::{FIRST_REGION, OperationContext, lock, page_size, policy, uploads, versioning};
 use crate::bucket::shown;
+use crate::callers::ANONYMOUS;
 use crate::error::{InS3 as _, if_found};
 
 /// Maximum number of buckets in a page, as in S3.
@@ -30,6 +31,8 @@ pub async fn list(call: &mut OperationContext, input: ListBucketsInput) -> S3Res
         key::is_bucket(name) && key::bucket(name).1.is_none() && name.starts_with(prefix) && **name > *after
     };
     let mut found = BTreeMap::<String, Time>::new();
+    let listable = listable(call).await?;
+    let may_show = |bucket: InodeId| listable.as_ref().is_none_or(|listable| listable.contains(&bucket.0));
     let mut listing = call.caller.root.list(ListOptions::default());
     while found.len() <= count_max {
         match listing.next().await {
@@ -40,7 +43,8 @@ pub async fn list(call: &mut OperationContext, input: ListBucketsInput) -> S3Res
             }
             entry => {
                 let Some(entry) = entry.s3()? else { break };
-                let name = std::str::from_utf8(&entry.name).ok().filter(|_| entry.target.is_directory());
+                let is_shown = entry.target.is_directory() && may_show(entry.target);
+                let name = std::str::from_utf8(&entry.name).ok().filter(|_| is_shown);
                 found.extend(name.filter(is_wanted).map(|name| (name.to_owned(), entry.created_at)));
             }
         }
@@ -61,13 +65,37 @@ pub async fn list(call: &mut OperationContext, input: ListBucketsInput) -> S3Res
     })
 }
 
+/// Whether a grant lets the caller read objects, but not discover them.
+fn is_hidden(call: &OperationContext, grant: &Grant) -> bool {
+    grant.is_unlisted && call.key.signer.id == ANONYMOUS
+}
+
+/// Returns the directories in which the caller may list something, or `None` if no bucket has to be hidden.
+async fn listable(call: &OperationContext) -> S3Result<Option<BTreeSet<u64>>> {
+    let grants = &call.caller.key.grants;
+    let listed = grants.iter().filter(|grant| !is_hidden(call, grant)).collect::<Vec<_>>();
+    if listed.len() == grants.len() || listed.iter().any(|grant| grant.directory == InodeId::ROOT) {
+        return Ok(None);
+    }
+    let mut directories = BTreeSet::new();
+    for grant in listed {
+        match call.caller.with_ancestors(grant.directory).await {
+            Ok(lineage) => directories.extend(lineage),
+            Err(error) if error.refusal().is_some() => {}
+            Err(error) => return Err(error).s3(),
+        }
+    }
+    Ok(Some(directories))
+}
+
 /// Returns the buckets in which the caller has grants. This is for a caller who may not list its root, as
 /// with hosts that run 0.3.0.
 async fn granted(call: &OperationContext) -> S3Result<BTreeMap<String, Time>> {
     let key = &call.caller.key;
     let mut found = BTreeMap::new();
     let root = key.key.root_path.strip_suffix(b"/").unwrap_or(&key.key.root_path);
-    let below = key.grants.iter().filter_map(|grant| grant.path.strip_prefix(root)?.strip_prefix(b"/"));
+    let listed = key.grants.iter().filter(|grant| !is_hidden(call, grant));
+    let below = listed.filter_map(|grant| grant.path.strip_prefix(root)?.strip_prefix(b"/"));
     for path in below.collect::<Vec<_>>() {
         let name = path.split(|&byte| byte == b'/').next().unwrap_or_default();
         // The directory may have moved since it was granted.

@@ -55,7 +55,7 @@ impl BucketGrants {
 /// Returns a bucket whose policy is about to be read. The policy names the public directories, which visitors
 /// must not be able to discover.
 async fn bucket_to_inspect(call: &OperationContext, name: &str) -> S3Result<Bucket> {
-    if call.key.id == ANONYMOUS {
+    if call.key.signer.id == ANONYMOUS {
         return Err(s3_error!(AccessDenied, "reading a bucket's policy needs a signed request"));
     }
     call.bucket(name).await
@@ -147,11 +147,10 @@ async fn replace(call: &OperationContext, bucket: &Bucket, wanted: &PublicPrefix
         let directory = bucket.make_directories(&names_of(prefix)?, None).await?;
         directories.insert(directory.inode(), *access);
     }
-    for grant in found.grants.inside.iter().filter(|grant| !directories.contains_key(&grant.directory)) {
+    let unwanted = found.grants.inside.iter().filter(|grant| !directories.contains_key(&grant.directory));
+    let unwanted = unwanted.collect::<Vec<_>>();
+    for grant in &unwanted {
         if_found(client.revoke_public_access(grant.directory).await)?;
-        if let Ok(Some(prefix)) = found.prefix_of(bucket, grant).await {
-            bucket.prune(&names_of(&prefix).unwrap_or_default(), Prune::Implied).await;
-        }
     }
     for (&directory, &access) in &directories {
         // Skip a grant that exists, because repeating it makes the janitor visit the whole tree again.
@@ -168,6 +167,12 @@ async fn replace(call: &OperationContext, bucket: &Bucket, wanted: &PublicPrefix
                 return Err(needs_cluster_admin());
             }
             granted => granted.s3()?,
+        }
+    }
+    // Prune last, because only its grant keeps an empty directory of the new policy.
+    for grant in unwanted {
+        if let Ok(Some(prefix)) = found.prefix_of(bucket, grant).await {
+            bucket.prune(&names_of(&prefix).unwrap_or_default(), Prune::Implied).await;
         }
     }
     await_effect(call, &directories).await

@@ -96,7 +96,7 @@ impl OperationContext {
     /// message tells the user to add one. An open cluster ignores access tokens (passes), so the gateway
     /// itself rejects an access key that is not an admin anywhere.
     pub(super) async fn bucket_of_admin(&mut self, name: &str) -> S3Result<Bucket> {
-        self.caller = self.key.callers.caller(&self.key.id, VERY_FRESH).await?;
+        self.caller = self.key.callers.caller(&self.key.signer, VERY_FRESH).await?;
         let bucket = self.bucket(name).await?;
         if !self.caller.key.grants.iter().any(|grant| grant.role == UserRole::Admin) {
             bucket.top().await?;

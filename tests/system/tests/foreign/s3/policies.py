@@ -2,6 +2,7 @@
 
 import json
 import os
+import time
 
 import pytest
 import requests
@@ -28,6 +29,10 @@ def readable(bucket, keys):
     return [key for key in keys if requests.get(f"{ENDPOINT}/{bucket.name}/{key}").ok]
 
 
+def buckets_of(client):
+    return [found["Name"] for found in client.list_buckets()["Buckets"]]
+
+
 def test_a_policy_grants_no_more_than_it_says(bucket):
     visitor = Bucket(connect(signature_version=UNSIGNED), bucket.name)
     keys = ["a/f", "a2", "b/f"]
@@ -36,6 +41,7 @@ def test_a_policy_grants_no_more_than_it_says(bucket):
     set_policy(bucket, allow(bucket, "s3:GetObject", "/*"))
     assert (readable(bucket, keys), is_public(bucket)) == (keys, True)
     assert b"reader (no listing)" in eggsctl("grants")
+    assert bucket.name not in buckets_of(visitor.client)
     for attempt in (
         visitor.keys,
         lambda: visitor.keys(Prefix="a/"),
@@ -59,6 +65,7 @@ def test_a_policy_grants_no_more_than_it_says(bucket):
     bucket.put("new/f", ACL="public-read")
     assert readable(bucket, [*keys, "new/f"]) == ["a/f", "new/f"]
     assert visitor.keys(Prefix="a/") == ["a/f"]
+    assert bucket.name in buckets_of(visitor.client)
     for prefix in "", "a", "new/":
         with refused("AccessDenied"):
             visitor.keys(Prefix=prefix)
@@ -67,6 +74,14 @@ def test_a_policy_grants_no_more_than_it_says(bucket):
     assert (readable(bucket, keys), is_public(bucket)) == ([], False)
     with refused("NoSuchBucketPolicy"):
         bucket.get_bucket_policy()
+
+
+def test_a_policy_is_widened_in_an_empty_bucket(bucket):
+    for resource in "/a/b/*", "/a/*":
+        set_policy(bucket, allow(bucket, "s3:GetObject", resource))
+    bucket.put("a/f")
+    assert readable(bucket, ["a/f"]) == ["a/f"]
+    bucket.delete_bucket_policy()
 
 
 def test_a_grant_shows_as_a_policy_and_ends_with_its_bucket(bucket):
@@ -89,6 +104,14 @@ def test_a_key_has_a_chosen_secret_and_only_the_rights_of_its_user(bucket):
             set_policy(app, allow(bucket, "s3:GetObject", "/*"))
     assert not is_public(app)
     assert b"web-app" in eggsctl("s3 key ls")
+    eggsctl("s3 key rm web-app")
+
+    eggsctl("s3 key add successor --role writer --access-key web-app --secret-key-file -", b"new passphrase\n")
+    # ListBuckets reloads a key that has been cached for this long, after it has verified the signature.
+    time.sleep(0.1)
+    with refused("InvalidAccessKeyId", "SignatureDoesNotMatch"):
+        app.client.list_buckets()
+    Bucket(connect("web-app", "new passphrase"), bucket.name).put("key")
     eggsctl("s3 key rm web-app")
 
 
