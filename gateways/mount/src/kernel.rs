@@ -591,7 +591,7 @@ impl Filesystem for Kernel {
     }
 
     fn syncfs(&self, header: &fuser::Request, _: INodeNo, reply: ReplyEmpty) {
-        self.mount.ask_sync_all(FuseReplySlot::Done(reply).of("syncfs", header));
+        self.mount.ask_sync_all(FuseReplySlot::Done(reply).of("syncfs", header), CancellationToken::new());
     }
 
     fn statfs(&self, header: &fuser::Request, ino: INodeNo, reply: ReplyStatfs) {

@@ -8,6 +8,7 @@ use eggs_client::{Durable, LateFailure};
 use eggs_mount_core::request::NameInDir;
 use eggs_mount_core::{Errno, NodeId, Reply};
 use futures_util::future::join_all;
+use tokio_util::sync::CancellationToken;
 
 use crate::backend::errors::errno;
 use crate::dispatch::{RunningMount, WRITE_TIMEOUT};
@@ -54,11 +55,17 @@ impl RunningMount {
         self.spawn(async move { mount.respond(id, mount.sync_queues().await.map(|()| Reply::Done)) });
     }
 
-    /// Handles sync(2) and syncfs(2).
-    pub fn ask_sync_all(self: &Arc<Self>, responder: Responder) {
+    /// Handles sync(2) and syncfs(2). Once `ended` is cancelled, the call waits for nothing.
+    pub fn ask_sync_all(self: &Arc<Self>, responder: Responder, ended: CancellationToken) {
+        if ended.is_cancelled() {
+            return responder.send(Ok(Reply::Done));
+        }
         let id = self.wait(responder, ("sync", NodeId::ROOT), WRITE_TIMEOUT);
         let mount = Arc::clone(self);
-        self.spawn(async move { mount.respond(id, mount.sync_all().await.map(|()| Reply::Done)) });
+        self.spawn(async move {
+            let synced = ended.run_until_cancelled(mount.sync_all()).await.unwrap_or(Ok(()));
+            mount.respond(id, synced.map(|()| Reply::Done));
+        });
     }
 
     /// Publishes the files that are open for writing, and waits until all changes acknowledged so far are

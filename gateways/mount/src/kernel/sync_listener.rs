@@ -14,6 +14,7 @@ use rustix::fs::MemfdFlags;
 use rustix::mount::{
     FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsconfig_set_string, fsmount, fsopen,
 };
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::reply::FuseReplySlot;
 use crate::dispatch::RunningMount;
@@ -24,19 +25,25 @@ const LO_FLAGS_AUTOCLEAR: u32 = 4;
 /// Maximum number of attempts to get a loop device. Another program may take a free one first.
 const LOOP_TRIES_MAX: usize = 16;
 
-/// The empty file system. Dropping it blocks until a sync(2) that is in progress has been answered.
+/// The empty file system. Dropping it answers every sync(2) immediately, and blocks until the kernel has
+/// the replies.
 #[derive(Debug)]
 pub(crate) struct SyncListener {
-    /// Declared first, because the kernel waits for a reply from the session when this is closed.
+    /// Declared first, because closing the mount sends one more request, which must not wait for the cluster.
+    _ended: DropGuard,
+    /// Declared before the session, because the kernel waits for its reply when this is closed.
     _detached_mount: OwnedFd,
     _session: BackgroundSession,
 }
 
-struct SyncRequests(Arc<RunningMount>);
+struct SyncRequests {
+    mount: Arc<RunningMount>,
+    ended: CancellationToken,
+}
 
 impl Filesystem for SyncRequests {
     fn syncfs(&self, header: &fuser::Request, _: INodeNo, reply: ReplyEmpty) {
-        self.0.ask_sync_all(FuseReplySlot::Done(reply).of("syncfs", header));
+        self.mount.ask_sync_all(FuseReplySlot::Done(reply).of("syncfs", header), self.ended.clone());
     }
 }
 
@@ -63,13 +70,18 @@ impl SyncListener {
         // Keep only the mount. When a process is killed, the kernel ends its detached mounts after it has
         // closed all its descriptors, so it never waits for a reply from the dead session.
         drop(context);
+        let ended = CancellationToken::new();
         let session = fuser::Session::from_fd(
-            SyncRequests(mount),
+            SyncRequests { mount, ended: ended.clone() },
             device.into(),
             SessionACL::All,
             fuser::Config::default(),
         )?;
-        Ok(SyncListener { _session: session.spawn()?, _detached_mount: detached_mount })
+        Ok(SyncListener {
+            _ended: ended.drop_guard(),
+            _session: session.spawn()?,
+            _detached_mount: detached_mount,
+        })
     }
 }
 
