@@ -47,7 +47,8 @@
 //! - **MT-24** In an exported mount, a file handle either opens the newest version of its own file below the
 //!   root, or is stale (`dispatch::exported`).
 //! - **MT-26** In an exported mount, a file that was open in an earlier mount process keeps working, unless it
-//!   has lost a change or a lock with that process (`resumable`).
+//!   has lost a change or a lock with that process. Lock calls on it fail until it is opened again
+//!   (`resumable`).
 //!
 //! Items added to this crate after 0.3.0 are internal, unless `client/api.txt` lists them.
 
