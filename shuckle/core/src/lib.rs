@@ -104,8 +104,8 @@
 //! - **RG-36** After an access key is created, only gateways and callers with the cluster secret can get its
 //!   secret, which is never stored or sent to another host in plain text. A chosen secret is stored
 //!   encrypted with the cluster secret. The pass of a key has no role in the cluster, except that a cluster
-//!   admin's key may grant `anonymous` the role reader, and any admin's key may revoke a grant of `anonymous`
-//!   in that admin's own directories. A key is removed with its user.
+//!   admin's key may grant `anonymous` the role reader, and any admin's key may revoke a grant of
+//!   `anonymous` in that admin's own directories. A key is removed with its user.
 //! - **RG-37** A user without a role in the cluster learns nothing from the registry about the paths, users,
 //!   mounts, events or problems of others, except for the snapshots that cover its areas. Apart from RG-42,
 //!   it changes no rows other than its links and the snapshots in its areas. Its snapshots, mounts and block
