@@ -99,7 +99,8 @@ impl Trees {
     ///
     /// If `path` is a deleted name, this purges everything that was deleted under it, including the contents
     /// of directories. If it is an existing directory, this purges everything that was deleted in and below
-    /// it. The directories above a deleted name may be deleted too, in which case they stay in history.
+    /// it. If the parent of `path` does not exist, the name is purged in the deleted directories that had the
+    /// parent's path. Those directories stay in history.
     ///
     /// The following are spared:
     ///
@@ -374,10 +375,15 @@ impl PurgeTree {
         let client = self.run.client();
         let listings = if path.is_root() {
             Vec::new()
-        } else if living.is_some() && only != Some(PurgeOnly::Name) {
-            vec![client.list_deaths(path.as_bytes(), Time::ZERO).await.about(path)?]
         } else {
-            deleted_path::list_deaths(client, path).await.about(path)?
+            match client.list_deaths(path.as_bytes(), Time::ZERO).await {
+                // A purge cannot be undone, so it looks into deleted directories only if the path can have no
+                // other meaning.
+                Err(error) if is_absent(error.refusal()) => {
+                    deleted_path::list_deaths(client, path).await.about(path)?
+                }
+                current => vec![current.about(path)?],
+            }
         };
         let mut listings = listings.into_iter().map(Deaths::with_markers).collect();
         let mut deaths = self.due(path, &mut listings).await?;

@@ -16,8 +16,9 @@ use crate::progress;
 /// Remove deleted files and directories permanently
 ///
 /// If PATH is a deleted name, everything that was deleted under that name is purged, with everything deleted
-/// in it. PATH may be inside a deleted directory. If PATH is a directory that exists, everything that was
-/// deleted in it and below is purged. Existing files are not affected.
+/// in it. If PATH is a directory that exists, everything that was deleted in it and below is purged. If the
+/// parent of PATH does not exist, the name is purged in the deleted directories that had the parent's path.
+/// Existing files are not affected.
 ///
 /// Entries that are still needed are spared, and the command prints why: files in a snapshot, locked files,
 /// files that a program has open, files that retention keeps under a former name outside your grants, files

@@ -421,6 +421,10 @@ fn purge_removes_only_the_selected_entries() {
             drop(ctl.run(["undelete", path]).code(0));
         }
         assert_eq!(ctl.names("/q/in"), ["other"]);
+        // While the parent exists, the deleted directory that had its path is left alone.
+        ctl.ok("rm /q/in/other");
+        assert_eq!(ctl.ok("purge /q/in/other --yes --json").json()["files"], 1);
+        ctl.refused("purge /q/in/other --yes", &["nothing to purge"]);
         ctl.assert_clean();
     });
     up.stop();
