@@ -1,11 +1,12 @@
 //! Decides whether a file and an object are the same.
 //!
 //! An imported file has a note, in an extended attribute, that records its object and the attributes that the
-//! file got. While both are unchanged, the bucket listing is enough to compare everything except the tags.
+//! file got. While both are unchanged, the bucket listing is enough for the comparison. A change of tags does
+//! not show in a listing, so only a comparison of checksums, which ignores the note, finds it.
 
 use bytes::Bytes;
 use eggs_client::{Metadata, NewAttributes, file_time};
-use eggs_cloud::{ErrorKind, Listed, Provider};
+use eggs_cloud::{ErrorKind, Listed};
 use eggs_proto::acl;
 use eggs_proto::properties::{NOTED, RECORD, SOURCE_ETAG};
 use eggs_s3_core::record;
@@ -57,26 +58,6 @@ pub(super) fn has_note(job: &BucketSyncJob, file: &Metadata, listed: &Listed, ac
         && !listed.etag.is_empty()
         && file.size == listed.size
         && record::find(&file.xattrs, SOURCE_ETAG).is_some_and(is_current)
-}
-
-/// Returns whether the object `key` has the tags of `file`. This takes a request, because a change of tags
-/// shows neither in a listing nor in the object's ETag or time. Tags that cannot be read count as unchanged.
-pub(super) async fn has_same_tags(job: &BucketSyncJob, key: &str, file: &Metadata) -> Result<bool> {
-    // Objects in Google Cloud Storage have no tags.
-    if job.bucket.address().provider() == Provider::Google {
-        return Ok(true);
-    }
-    let _room = job.reserve_memory(0).await;
-    match job.bucket.head(key).await {
-        Ok(Some(object)) => {
-            let stated = ObjectAttributes::of(object, key, file.kind).with_tags(job, key).await?;
-            Ok(stated.has_tags_of(&file.xattrs))
-        }
-        Err(error) if error.kind() == ErrorKind::Away || !error.may_concern_one_key() => {
-            Err(job.read_failure(key, &error))
-        }
-        Ok(None) | Err(_) => Ok(true),
-    }
 }
 
 /// Returns the attributes stated by the object `key` if it has the same contents as `file`. Returns `None` if

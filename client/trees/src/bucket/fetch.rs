@@ -55,7 +55,7 @@ struct ImportDirectoryNode {
 }
 
 /// Reports what the bucket has that an import does not copy. This is skipped if the run copied nothing, so
-/// that a repeated run does not repeat the report.
+/// that such a run requests nothing but the listing.
 pub(super) async fn report_extras(job: &BucketSyncJob) -> Result {
     let has_copied = job.summary.lock().copied.files > 0;
     let extras = if has_copied { job.bucket.extras().await } else { Vec::new() };

@@ -92,7 +92,7 @@ impl ObjectAttributes {
     }
 
     /// Returns whether `xattrs` hold the object's tags. Tags that could not be read count as the same.
-    pub fn has_tags_of(&self, xattrs: &Xattrs) -> bool {
+    fn has_tags_of(&self, xattrs: &Xattrs) -> bool {
         let stored = record::find(xattrs, TAGS).and_then(|json| serde_json::from_slice::<Tags>(json).ok());
         self.tags.as_ref().is_none_or(|tags| *tags == stored.unwrap_or_default())
     }

@@ -53,9 +53,7 @@ pub(super) async fn update_in_place(
     let is_noted = [ModePresence::Stated, ModePresence::Unknown]
         .into_iter()
         .any(|access| compare::has_note(job, file, listed, access));
-    if is_noted && compare::has_same_tags(job, key, file).await?
-        || links::are_same(job, key, file, listed).await?
-    {
+    if is_noted || links::are_same(job, key, file, listed).await? {
         job.summary.lock().same_files += 1;
         return Ok(true);
     }

@@ -207,7 +207,10 @@ fn import_from_minio_notices_changed_tags_and_hidden_folders() {
         for name in ["ours", "theirs"] {
             put(&cloud, &format!("p/{name}?tagging="), &format!("<Tagging><TagSet>{tag}</TagSet></Tagging>"));
         }
-        assert_eq!(ctl.ok(&format!("{import} --json")).json()["copied_files"], 0);
+        // Without --checksum, an import relies on the listing.
+        let report = ctl.ok(&format!("{import} --json")).json();
+        assert_eq!(report["same_files"], 2, "{report}");
+        ctl.ok(&format!("{import} --checksum"));
         for name in ["ours", "theirs"] {
             let file = runtime.block_on(client.stat(format!("/b/{name}"))).unwrap();
             let found = file.xattrs.iter().find(|(name, _)| name == TAGS).map(|(_, json)| &json[..]);
