@@ -235,6 +235,7 @@ impl Follower {
             let began = present(&self.trees.client).await?;
             let mut record = self.claim(source, replica, began).await?;
             let complete = record.complete().filter(|complete| complete.leads_to(&settled, replica.inode()));
+            let is_incremental = complete.is_some();
             self.damage_search.begin_round(&self.trees.client).await;
             let copied = {
                 let mut work = pin!(self.copy_changes(source, &settled, replica, complete));
@@ -245,6 +246,10 @@ impl Follower {
                     }
                 }
             };
+            // The duration of a first copy says nothing about the cost of a search.
+            if is_incremental {
+                self.damage_search.pause();
+            }
             if copied.as_ref().is_err_and(|error| error.kind() == ErrorKind::Incomplete) {
                 self.keep_incomplete(replica, &mut record, settled.at).await?;
             }
