@@ -19,6 +19,7 @@ use bytes::Bytes;
 use eggs_client::{Entry, Metadata, file_time};
 use eggs_proto::names;
 
+use self::operands::Operand;
 use crate::local::leftovers::{make_or_tidy, remove_leftovers};
 use crate::local::names::{LocalNames, SourceEntry};
 use crate::local::write::LocalFileAttributes;
@@ -79,8 +80,16 @@ async fn get(
     let files = Vec::new();
     let trees = Vec::new();
     let mut plan = GetPlan { downloader, destination, is_directory, into, recursive, files, trees };
-    for source in operands::without_collisions(downloader, sources, destination).await? {
-        run.is_refused(plan.add(source).await)?;
+    // Look up the sources first, because settling their names may rename local entries.
+    let mut operands = Vec::new();
+    for source in sources {
+        match plan.find(source).await {
+            Ok(found) => operands.push(Operand { source, found }),
+            Err(error) => run.tolerate(error)?,
+        }
+    }
+    for operand in operands::without_collisions(downloader, operands, destination)? {
+        run.is_refused(plan.add(operand).await)?;
     }
     let fetch = |(path, local): (ClusterPath, PathBuf)| async move {
         let file = downloader.view.open(&path).await.about(&path)?;
@@ -148,24 +157,33 @@ impl SourceEntry for Entry {
 }
 
 impl GetPlan<'_> {
-    /// Adds a source to the plan. A pipe, socket or device is created immediately.
-    async fn add(&mut self, source: &ClusterPath) -> Result {
-        let Downloader { transfer, view, no_clobber, .. } = self.downloader;
+    /// Looks up a source. Fails if it is missing, or of a kind that this `get` does not copy.
+    async fn find(&self, source: &ClusterPath) -> Result<Metadata> {
+        let view = &self.downloader.view;
         let mut found = view.stat(source).await.about(source)?;
         if found.is_symlink()
             && let Ok(directory) = view.directory(source).await
         {
             found = view.stat_inode(directory.inode()).await.about(source)?;
         }
+        if !found.is_directory() && source.means_directory() {
+            return Err(Error::refused(source, "not a directory"));
+        }
+        if found.is_directory() && !self.recursive {
+            return Err(Error::refused(source, "is a directory").with_hint(Hint::CopyRecursively));
+        }
+        Ok(found)
+    }
+
+    /// Adds a source to the plan. A pipe, socket or device is created immediately.
+    async fn add(&mut self, Operand { source, found }: Operand<'_>) -> Result {
+        let Downloader { transfer, view, no_clobber, .. } = self.downloader;
         let local = |is_inside: bool| match source.name() {
             _ if !is_inside => Ok(self.destination.to_owned()),
             Some(name) => Ok(self.destination.join(OsStr::from_bytes(name))),
             None => Err(Error::refused(source, NO_NAME)),
         };
         if !found.is_directory() {
-            if source.means_directory() {
-                return Err(Error::refused(source, "not a directory"));
-            }
             let local = local(self.is_directory)?;
             if self.recursive && self.is_directory && !no_clobber {
                 report_overwriting(transfer, &local, &local, Some(&found))?;
@@ -175,9 +193,6 @@ impl GetPlan<'_> {
             }
             self.files.push((source.clone(), local));
             return Ok(());
-        }
-        if !self.recursive {
-            return Err(Error::refused(source, "is a directory").with_hint(Hint::CopyRecursively));
         }
         let local = local(self.into)?;
         CopyEnds::new(&local, source, Direction::OutOfCluster).check(view).await?;

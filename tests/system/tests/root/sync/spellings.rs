@@ -15,6 +15,9 @@ use super::{Mount, counts, sync};
 
 const COLLIDES: &str = "cannot tell this name from";
 
+/// Empty files that the source has throughout a busy copy. They are not part of the model.
+const UNMOVED: [&str; 2] = ["unmoved", "still/unmoved"];
+
 /// Groups of spellings that exFAT treats as one name. Other file systems also merge some of the groups.
 const SPELLINGS: [&[&str]; 10] = [
     &["Holiday", "holiday", "HOLIDAY"],
@@ -101,6 +104,9 @@ fn exfat_copy_follows_renames_and_reports_collisions() {
     }
     ctl.refused("get /p/NOTES /p/Notes usb", &[COLLIDES]);
     assert_eq!(fs::read(usb.0.join("NOTES")).unwrap().len(), 3);
+    // A source that is not copied does not rename a local file.
+    ctl.refused("get /typo/notes /p/holiday/photo usb", &["/typo/notes"]);
+    assert!(read_tree(&usb.0).contains_key(Path::new("NOTES")));
     put(&ctl, "/p/holiday/Notes", 4);
     ctl.refused("get /p/Notes /p/holiday/Notes .", &["/p/Notes has the same name"]);
     ctl.ok("rm /p/Notes /p/holiday/Notes");
@@ -266,14 +272,23 @@ fn check_quiet_copy(ctl: &Ctl, drive: &Path, round: u32, source: &Tree, left_out
 }
 
 /// Copies a source whose entries are being renamed. A copy that succeeds must have every file somewhere.
+/// Even a copy that fails must have the files that never move.
 fn check_busy_copy(ctl: &Ctl, drive: &Path, round: u32, sizes: &BTreeSet<u64>) {
+    fs::create_dir_all(drive.join("copy/still")).unwrap();
+    UNMOVED.iter().for_each(|path| fs::write(drive.join("copy").join(path), "").unwrap());
     for (words, name) in [("sync --delete eggs:/p", "copy"), ("get -r /p", &format!("busy-{round}"))] {
         let copy = drive.join(name);
         let outcome = ctl.with(words, &[copy.as_os_str()]);
         println!("{words} {}: {:?} {}", copy.display(), outcome.code, outcome.stderr);
-        if outcome.code != Some(1) {
+        let after = read_tree(&copy);
+        for path in UNMOVED {
+            assert_eq!(after.get(Path::new(path)), Some(&Some(0)), "{path}");
+        }
+        if outcome.code == Some(1) {
+            assert!(!outcome.stderr.is_empty());
+        } else {
             drop(outcome.code(0));
-            let copied = read_tree(&copy).into_values().flatten().collect();
+            let copied = after.into_values().flatten().collect();
             assert!(sizes.is_subset(&copied), "missing: {:?}", sizes.difference(&copied));
         }
     }
@@ -299,12 +314,15 @@ fn random_trees_on_exfat_and_ext4_match_the_model() {
 
         let sizes = source.tree.values().flatten().copied().collect();
         let drives = [&exfat.0, ext4.path()];
+        ctl.ok("mkdir /p/still");
+        UNMOVED.iter().for_each(|path| put(&ctl, &format!("/p/{path}"), 0));
         std::thread::scope(|scope| {
             let copying = scope.spawn(|| drives.map(|drive| check_busy_copy(&ctl, drive, round, &sizes)));
             while !copying.is_finished() {
                 runtime.block_on(source.rename(&mut renames));
             }
         });
+        ctl.ok("rm -r /p/still /p/unmoved");
     }
     up.stop();
 }
