@@ -31,8 +31,8 @@ use crate::path::stat_behind_links;
 use crate::run::OperationRun;
 use crate::sync::patterns::prefixes::TopPrefixes;
 use crate::{
-    About as _, ClusterPath, Error, Event, Hint, Location, NotKept, Operation, Progress, Result, SyncChange,
-    SyncOptions, Synced, TreePath, Trees,
+    About as _, ClusterPath, Error, Event, Failed, Hint, Location, NotKept, Operation, Progress, Result,
+    SyncChange, SyncOptions, Synced, TreePath, Trees,
 };
 
 /// Unit of the memory budget that all files being copied share. The budget is `MEMORY_UNITS` units, and every
@@ -46,6 +46,16 @@ const SERVER_FAILURES_MAX: u32 = 8;
 /// permission. The files of a directory that are processed together can be denied consecutively, however far
 /// apart their names are.
 const DENIALS_MAX: u32 = 32;
+
+/// Returns whether `directory` has an entry with this name, or `bucket` has a folder with it.
+async fn either_has(bucket: &Bucket, view: &View, directory: &Location, name: String) -> Result<bool> {
+    if directory.has(view, &name).await? {
+        return Ok(true);
+    }
+    let listed = bucket.list(&format!("{name}/"), None).await;
+    let page = listed.map_err(|error| Error::of_bucket(bucket.address(), &error))?;
+    Ok(!page.objects.is_empty() || !page.directories.is_empty())
+}
 
 impl Trees {
     /// Synchronizes the directory `destination` with the objects of a bucket, as [`Trees::sync`] does.
@@ -61,13 +71,12 @@ impl Trees {
         options: &'a SyncOptions,
     ) -> Operation<'a, Synced> {
         Box::pin(async move {
-            let prefixes =
-                TopPrefixes::default().source_name(source.address().name()).in_cluster(destination);
-            let source_has = |name: String| async move {
-                let page = source.list(&format!("{name}/"), None).await;
-                page.is_ok_and(|page| !page.objects.is_empty() || !page.directories.is_empty())
-            };
-            let options = options.prepared(&prefixes, source_has).await;
+            let view = &self.client.at(Time::ZERO);
+            let directory = &Location::Cluster(destination.clone());
+            let prefixes = TopPrefixes::default().source_name(source.address().name()).destination(directory);
+            let prepared =
+                options.prepared(&prefixes, |name| either_has(source, view, directory, name)).await;
+            let options = prepared.map_err(|error| Failed::new(error, Synced::default()))?;
             let job = BucketSyncJob::new(self, source, BucketSyncDirection::Fetch, &options);
             let fetched = async {
                 options.check_includes(&job.run)?;
@@ -89,10 +98,11 @@ impl Trees {
     ) -> Operation<'a, Synced> {
         Box::pin(async move {
             let view = &self.client.at(options.at).with_whole_trees();
-            let prefixes = TopPrefixes::default().source(&Location::Cluster(source.clone()));
-            let source_has =
-                |name: String| async move { view.stat(&source.join(name.as_bytes())).await.is_ok() };
-            let options = options.prepared(&prefixes, source_has).await;
+            let directory = &Location::Cluster(source.clone());
+            let prefixes = TopPrefixes::default().source(directory);
+            let prepared =
+                options.prepared(&prefixes, |name| either_has(destination, view, directory, name)).await;
+            let options = prepared.map_err(|error| Failed::new(error, Synced::default()))?;
             let job = BucketSyncJob::new(self, destination, BucketSyncDirection::Send, &options);
             let sent = async {
                 options.check_includes(&job.run)?;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use eggs_client::{Entry, View};
 use eggs_proto::InodeId;
 
-use crate::missed_moves::{self, MoveCheck};
+use crate::missed_moves::{MoveCheck, OnUnexplained};
 use crate::run::OperationRun;
 use crate::walk::{self, Entered, Visitor, with_attributes};
 use crate::{Error, Result, TreePath, placeholders};
@@ -44,7 +44,7 @@ pub(crate) trait PageVisitor: Send + Sync + 'static {
     /// reported as skipped. Unfinished S3 uploads are then omitted too.
     const LEAVES_OUT_PLACEHOLDERS: bool = false;
 
-    /// Whether the walk fails if it has missed entries because they were moved ([`missed_moves`]).
+    /// Whether the walk fails if it has missed entries because they were moved ([`MoveCheck`]).
     const REPORTS_MISSED_MOVES: bool = false;
 
     /// Called for each directory before its first page of entries is processed.
@@ -96,7 +96,7 @@ pub(crate) async fn visit<V: PageVisitor>(
     let pager = Arc::new(Pager { visitor, view: view.clone(), run: run.clone(), moves });
     walk::visit(pager.clone(), roots, run).await?;
     let Some(moves) = &pager.moves else { return Ok(()) };
-    missed_moves::report(run, Box::pin(moves.finish(run)).await?)
+    Box::pin(moves.finish(run)).await?.report(run, "", OnUnexplained::Warn)
 }
 
 /// Returns whether a missing directory is skipped, as if it had been removed before the walk. A missing

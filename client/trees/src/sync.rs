@@ -20,14 +20,14 @@ mod visit;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use eggs_client::Client;
 use eggs_client::internal::Internal;
+use eggs_client::{Client, View};
 use eggs_proto::Time;
 use parking_lot::Mutex;
 
 use self::ends::WriteEnd;
 use crate::local::write::is_root;
-use crate::missed_moves::{self, MoveCheck};
+use crate::missed_moves::{MoveCheck, OnUnexplained};
 use crate::run::OperationRun;
 use crate::transfer::Transfer;
 use crate::xattrs::MirroredXattrs;
@@ -177,8 +177,7 @@ async fn sync(
         from.check_whole(view.client()).await?;
     }
     let destination = destination.for_source(source)?;
-    let prefixes = TopPrefixes::default().source(source).absolute(&destination);
-    let options = &options.prepared(&prefixes, |name| from.has(&view, name)).await;
+    let options = &Box::pin(prepare_patterns(run, &view, source, &destination, options)).await?;
     options.check_includes(run)?;
     let is_rollback = remote.is_none() && rollback::is_rollback(source, &destination, options.at);
     let mirrored = match (&remote, source) {
@@ -217,6 +216,22 @@ async fn sync(
     let Copied { files, bytes, .. } = if options.dry_run { counted.copied } else { copied };
     *summary = Synced { copied: Copied { files, bytes, ..copied }, ..counted };
     result.and_then(|()| options.report_unmatched(run))
+}
+
+/// Returns the options with patterns that know the paths of this sync. `view` shows the source.
+async fn prepare_patterns(
+    run: &OperationRun,
+    view: &View,
+    source: &Location,
+    destination: &Location,
+    options: &SyncOptions,
+) -> Result<SyncOptions> {
+    let prefixes = TopPrefixes::default().source(source).destination(destination);
+    let present = &run.client().at(Time::ZERO);
+    let either_has = |name: String| async move {
+        Ok(source.has(view, &name).await? || destination.has(present, &name).await?)
+    };
+    options.prepared(&prefixes, either_has).await
 }
 
 async fn copy_and_remove(syncer: &Arc<SyncTree>, root: SyncDirectory) -> Result {
@@ -331,8 +346,10 @@ async fn catch_up(syncer: &Arc<SyncTree>, root: &SyncDirectory) -> Result {
         visit_again(syncer, SyncDirectory { is_same: false, ..root.clone() }).await?;
         missed = moves.finish(run).await?;
     }
-    let top = top.to_string();
-    missed_moves::report(run, missed.iter().map(|path| format!("{}{path}", top.trim_end_matches('/'))))
+    // Removing an old name could destroy the only copy of an entry that may have been moved.
+    let will_remove = !syncer.has_removed.load(Relaxed) && !syncer.removals.lock().is_empty();
+    let unexplained = if will_remove { OnUnexplained::Fail } else { OnUnexplained::Warn };
+    missed.report(run, top.to_string().trim_end_matches('/'), unexplained)
 }
 
 async fn visit_again(syncer: &Arc<SyncTree>, root: SyncDirectory) -> Result {

@@ -2,6 +2,7 @@
 
 use std::ffi::OsStr;
 use std::fs::ReadDir;
+use std::io::ErrorKind::{NotADirectory, NotFound};
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
@@ -13,6 +14,7 @@ use eggs_proto::{InodeId, Time};
 
 use super::compare::SyncEntryState;
 use super::options::SyncOptions;
+use crate::deleted_path::is_absent;
 use crate::local::read::{LocalFile, read_some};
 use crate::local::{self, ShortPath};
 use crate::overlap::{CopyEnds, Direction, SOURCE_INSIDE};
@@ -67,6 +69,26 @@ impl Location {
         })
     }
 
+    /// Returns whether this directory exists and has an entry with this name.
+    pub(crate) async fn has(&self, view: &View, name: &str) -> Result<bool> {
+        match self {
+            Location::Local(directory) => {
+                let path = directory.join(name);
+                match path.symlink_metadata() {
+                    Err(error) if matches!(error.kind(), NotFound | NotADirectory) => Ok(false),
+                    found => found.map(|_| true).about(path.display()),
+                }
+            }
+            Location::Cluster(directory) => {
+                let path = directory.join(name.as_bytes());
+                match view.stat(&path).await {
+                    Err(error) if is_absent(error.refusal()) => Ok(false),
+                    found => found.map(|_| true).about(&path),
+                }
+            }
+        }
+    }
+
     pub(crate) fn name(&self) -> Result<Bytes> {
         let name = match self {
             Location::Local(path) => local::own_name(path).ok(),
@@ -99,14 +121,6 @@ impl ReadEnd {
             path,
             "permission denied: deleting files that are missing from the source requires a grant for the whole source",
         ))
-    }
-
-    /// Returns whether the directory has an entry with this name.
-    pub(crate) async fn has(&self, view: &View, name: String) -> bool {
-        match self {
-            ReadEnd::Local(path) => path.join(name).symlink_metadata().is_ok(),
-            ReadEnd::Cluster(_, path) => view.stat(&path.join(name.as_bytes())).await.is_ok(),
-        }
     }
 
     pub(crate) fn below(&self, item: &SyncItem) -> ReadEnd {

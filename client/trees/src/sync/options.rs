@@ -6,6 +6,7 @@ use std::path::Path;
 use eggs_proto::Time;
 
 use super::patterns::prefixes::TopPrefixes;
+use super::patterns::set::PatternSet;
 use super::patterns::{self, SyncPattern};
 use crate::options::options;
 use crate::placeholders::is_uploads;
@@ -32,8 +33,8 @@ options! {
         at: Time,
     }
     without setters {
-        exclude: Vec<SyncPattern>,
-        include: Vec<SyncPattern>,
+        exclude: PatternSet,
+        include: PatternSet,
     }
 }
 
@@ -45,7 +46,7 @@ impl SyncOptions {
     /// Excludes matching entries from both copying and removal. Each call adds a pattern. A pattern that
     /// matches nothing is reported as [`Event::Warning`].
     pub fn exclude(mut self, pattern: SyncPattern) -> SyncOptions {
-        self.exclude.push(pattern);
+        self.exclude.patterns_mut().push(pattern);
         self
     }
 
@@ -58,7 +59,7 @@ impl SyncOptions {
     /// # Errors
     /// Fails with the number of the first invalid line.
     pub fn exclude_from(mut self, name: &str, contents: &[u8]) -> Result<SyncOptions> {
-        self.exclude.extend(patterns::list::parse(name, contents)?);
+        self.exclude.patterns_mut().extend(patterns::list::parse(name, contents)?);
         Ok(self)
     }
 
@@ -66,32 +67,34 @@ impl SyncOptions {
     /// searched. Each call adds a pattern. Without an exclusion, the patterns have no effect, which is reported
     /// as [`Event::Warning`].
     pub fn include(mut self, pattern: SyncPattern) -> SyncOptions {
-        self.include.push(pattern);
+        self.include.patterns_mut().push(pattern);
         self
     }
 
     pub(crate) fn leaves_out(&self, above: &TreePath, name: &[u8], is_directory: bool) -> bool {
-        is_uploads(name, is_directory)
-            || patterns::excludes(&self.exclude, &self.include, above, name, is_directory)
+        if is_uploads(name, is_directory) {
+            return true;
+        }
+        // Both sets are tried, so that each pattern knows whether it has matched.
+        let is_excluded = self.exclude.selects(above, name, is_directory);
+        let is_included = self.include.selects(above, name, is_directory);
+        is_excluded && !is_included
     }
 
-    /// Returns the options for one sync, whose patterns know its paths and have not matched yet. `source_has`
-    /// returns whether the top of the source has an entry with a given name.
+    /// Returns the options for one sync, whose patterns know its paths and have not matched yet. `either_has`
+    /// returns whether the top of the source or the destination has an entry with a given name.
     pub(crate) async fn prepared<F>(
         &self,
         prefixes: &TopPrefixes,
-        source_has: impl Fn(String) -> F,
-    ) -> SyncOptions
+        either_has: impl Fn(String) -> F,
+    ) -> Result<SyncOptions>
     where
-        F: Future<Output = bool>,
+        F: Future<Output = Result<bool>>,
     {
         let mut options = self.clone();
-        for patterns in [&mut options.exclude, &mut options.include] {
-            for pattern in patterns {
-                pattern.prepare(prefixes, &source_has).await;
-            }
-        }
-        options
+        prefixes.prepare(options.exclude.patterns_mut(), &either_has).await?;
+        prefixes.prepare(options.include.patterns_mut(), &either_has).await?;
+        Ok(options)
     }
 
     /// Warns if the include patterns have no effect.
@@ -105,7 +108,7 @@ impl SyncOptions {
 
     /// Warns about the patterns that have matched nothing in a sync that has read its whole source.
     pub(crate) fn report_unmatched(&self, run: &OperationRun) -> Result {
-        let warnings = patterns::unmatched(self.exclude.iter().chain(&self.include));
+        let warnings = patterns::unmatched(self.exclude.patterns().iter().chain(self.include.patterns()));
         warnings.iter().try_for_each(|warning| run.report(Event::Warning(warning)))
     }
 

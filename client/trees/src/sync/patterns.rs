@@ -5,8 +5,8 @@
 
 pub(super) mod list;
 pub(crate) mod prefixes;
+pub(super) mod set;
 
-use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::str::FromStr;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use eggs_glob::Pattern;
 use unicode_normalization::UnicodeNormalization as _;
 
 use crate::path::IN_CLUSTER;
-use crate::{Error, Result, TreePath};
+use crate::{Error, Result};
 
 /// The POSIX character classes that patterns can use, each with its ASCII characters.
 const CLASSES: [(&str, &str); 7] = [
@@ -33,8 +33,9 @@ const CLASSES: [(&str, &str); 7] = [
 /// A pattern that contains another `/` matches the path relative to the source, and any other pattern matches
 /// names.
 ///
-/// A path can also begin with `./`. It can begin with the source's name or path too, unless the source has an
-/// entry with the pattern's first name.
+/// A path can also begin with `./`. It can begin with the source's name or path too, unless the source or the
+/// destination has an entry with the pattern's first name. Only the source's absolute path can be followed by
+/// nothing but wildcards. Blanks are part of the pattern.
 #[derive(Debug, Clone)]
 pub struct SyncPattern {
     text: String,
@@ -49,11 +50,18 @@ pub struct SyncPattern {
 /// One way to read a pattern.
 #[derive(Debug, Clone)]
 struct PatternMeaning {
-    pattern: Pattern,
+    matcher: PatternMatcher,
     /// The pattern as a normalized path, which keeps a leading slash.
     path: String,
     of_path: bool,
     of_directories: bool,
+}
+
+#[derive(Debug, Clone)]
+enum PatternMatcher {
+    /// A pattern without special characters, which needs no regular expression.
+    Literal(String),
+    Glob(Pattern),
 }
 
 impl FromStr for SyncPattern {
@@ -69,23 +77,21 @@ impl FromStr for SyncPattern {
 
 /// Returns the patterns that `text` may stand for, besides itself.
 fn other_spellings(text: &str) -> Vec<String> {
-    let trimmed = text.trim();
-    let mut spellings = vec![trimmed.to_owned()];
+    let mut spellings: Vec<String> = Vec::new();
     // In brackets, a decomposed letter would also match its base letter.
-    if !trimmed.contains('[') {
-        spellings.extend([trimmed.nfc().collect(), trimmed.nfd().collect()]);
+    if !text.contains('[') {
+        spellings.extend([text.nfc().collect(), text.nfd().collect()]);
     }
     // Names can contain commas, so only a list of extensions is unambiguous enough to be split.
-    let parts = trimmed.split(',').map(str::trim);
-    if parts.clone().all(|part| part.starts_with("*.")) && !trimmed.contains(['{', '[']) {
+    let parts = text.split(", ").flat_map(|part| part.split(','));
+    if parts.clone().all(|part| part.starts_with("*.")) && !text.contains(['{', '[']) {
         spellings.extend(parts.map(str::to_owned));
     }
     // rsync's spelling for a directory and everything in it.
-    if let Some(directory) = trimmed.strip_suffix("/***") {
+    if let Some(directory) = text.strip_suffix("/***") {
         spellings.extend([format!("/{directory}/"), format!("/{directory}/**")]);
     }
-    spellings
-        .extend(trimmed.strip_prefix(IN_CLUSTER).filter(|path| path.starts_with('/')).map(str::to_owned));
+    spellings.extend(text.strip_prefix(IN_CLUSTER).filter(|path| path.starts_with('/')).map(str::to_owned));
     spellings.retain(|spelling| spelling != text);
     spellings.dedup();
     spellings
@@ -106,8 +112,14 @@ impl PatternMeaning {
             // A class is only a class inside brackets.
             if glob.find('[') == glob.find(class) { glob } else { glob.replace(class, letters) }
         });
+        // The replacement character matches any byte that is not UTF-8.
+        let matcher = if glob.contains(['*', '?', '[', ']', '{', '}', '\\', char::REPLACEMENT_CHARACTER]) {
+            PatternMatcher::Glob(Pattern::typed(&glob).map_err(Error::invalid)?)
+        } else {
+            PatternMatcher::Literal(glob)
+        };
         Ok(PatternMeaning {
-            pattern: Pattern::typed(&glob).map_err(Error::invalid)?,
+            matcher,
             path,
             of_path: text.trim_end_matches('/').contains('/'),
             of_directories: text.ends_with('/'),
@@ -117,8 +129,10 @@ impl PatternMeaning {
 
 impl SyncPattern {
     fn advice(&self) -> &'static str {
-        let text = self.text.trim().trim_end_matches('/');
-        if text.contains(',') && !text.contains('{') {
+        let text = self.text.trim_end_matches('/');
+        if self.text.trim() != self.text {
+            "; the blanks or line endings around it are part of the pattern"
+        } else if text.contains(',') && !text.contains('{') {
             "; a comma does not separate patterns, so give each one separately"
         } else if text.contains('/') && !text.starts_with("**") {
             "; a path starts at the top of the source, unless it begins with **/"
@@ -126,36 +140,6 @@ impl SyncPattern {
             ""
         }
     }
-}
-
-/// Returns whether the patterns exclude the entry `name` of the directory `above`. The last matching pattern
-/// of `exclude` decides, and `include` overrides it.
-pub(super) fn excludes(
-    exclude: &[SyncPattern],
-    include: &[SyncPattern],
-    above: &TreePath,
-    name: &[u8],
-    is_directory: bool,
-) -> bool {
-    let path = LazyCell::new(|| above.join(name).to_bytes());
-    let matches = |meaning: &PatternMeaning| {
-        let subject = if meaning.of_path { path.get(1..).unwrap_or_default() } else { name };
-        (is_directory || !meaning.of_directories) && meaning.pattern.matches(subject)
-    };
-    let is_matched = |pattern: &SyncPattern| {
-        let is_matched = pattern.meanings.iter().any(matches);
-        if is_matched {
-            pattern.has_matched.store(true, Relaxed);
-        }
-        is_matched
-    };
-    // Every pattern is tried, so that each one knows whether it has matched.
-    let mut is_excluded = false;
-    for pattern in exclude.iter().filter(|pattern| is_matched(pattern)) {
-        is_excluded = !pattern.is_exception;
-    }
-    let included = include.iter().filter(|pattern| is_matched(pattern)).count();
-    is_excluded && included == 0
 }
 
 /// Returns a warning for each pattern that has matched nothing. The patterns of a list share one warning.
@@ -195,7 +179,11 @@ mod tests {
             ("a/cache", "b/a/cache", false),
             ("**/a/cache", "b/a/cache", true),
             ("cache/***", "cache", true),
-            ("cache \r", "cache", true),
+            ("cache ", "cache", false),
+            ("* ", "cache", false),
+            ("*.tmp ", "a.tmp", false),
+            ("Icon\r", "Icon", false),
+            ("Icon\r", "Icon\r", true),
             ("cache ", "cache ", true),
             ("*.tmp, *.log", "a.log", true),
             ("*,v", "a", false),

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use eggs_client::{Client, CreateOptions, NewAttributes, Refusal, Replace};
 use eggs_proto::Time;
-use eggs_trees::{CopyOptions, Error, Event, FindOptions, Location, SyncOptions, Trees, VerifyOptions};
+use eggs_trees::{
+    CopyOptions, Error, Event, FindOptions, Location, PurgeOptions, SyncOptions, Trees, VerifyOptions,
+};
 use tokio::runtime::Handle;
 use tokio::task::block_in_place;
 
@@ -102,14 +104,22 @@ async fn make_placeholder(client: &Client) {
 
 /// Returns a `Trees` that moves a file when `/d` has been listed, and its subdirectories have not.
 fn moving(world: &World, from: &'static str, to: &'static str) -> Trees {
+    changing(world, move |client| async move {
+        client.rename(from, to, Replace::Refuse).await.unwrap();
+    })
+}
+
+/// Returns a `Trees` that runs `change` when `/d` has been listed, and its subdirectories have not.
+fn changing<F: Future<Output = ()>>(
+    world: &World,
+    change: impl Fn(Client) -> F + Send + Sync + 'static,
+) -> Trees {
     let client = world.client.clone();
     let runtime = Handle::current();
     let once = Once::new();
     Trees::new(&world.client).observer(move |event: Event<'_>| {
         if let Event::Skipped(_) = event {
-            once.call_once(|| {
-                block_in_place(|| runtime.block_on(client.rename(from, to, Replace::Refuse))).unwrap();
-            });
+            once.call_once(|| block_in_place(|| runtime.block_on(change(client.clone()))));
         }
     })
 }
@@ -141,6 +151,16 @@ async fn copies_notice_files_that_move_during_the_walk() {
     let trees = moving(&world, "/d/sub/c", "/d/c");
     let failed = trees.copy(&path("/d"), &path("/copy"), &recursive).await.unwrap_err();
     assert_eq!(failed.error().subject(), "/d/c");
+
+    // A move is also noticed if its history is gone.
+    world.files(&["/d/sub/forgotten"]).await;
+    world.trees.sync(&source, &destination, &delete).await.unwrap();
+    let trees = changing(&world, |client| async move {
+        client.rename("/d/sub/forgotten", "/d/forgotten", Replace::Refuse).await.unwrap();
+        Trees::new(&client).purge(&path("/d/sub"), &PurgeOptions::new()).await.unwrap();
+    });
+    trees.sync(&source, &destination, &delete).await.unwrap();
+    assert!(local.join("forgotten").exists() && !local.join("sub/forgotten").exists());
 
     // A file that enters or leaves the tree counts as created or removed.
     for (from, to) in [("/outside/arriving", "/d/arriving"), ("/d/sub/leaving", "/outside/leaving")] {

@@ -10,7 +10,7 @@ use crate::{Error, Result};
 pub(crate) fn parse(name: &str, contents: &[u8]) -> Result<Vec<SyncPattern>> {
     let text = decode(contents);
     let list = Arc::<str>::from(name);
-    let separator = if text.contains('\n') { '\n' } else { '\r' };
+    let separator = if text.contains('\n') || text.contains("[\r]") { '\n' } else { '\r' };
     let mut patterns = Vec::new();
     let mut has_git_exceptions = false;
     let mut has_rsync_exceptions = false;
@@ -40,7 +40,7 @@ pub(crate) fn parse(name: &str, contents: &[u8]) -> Result<Vec<SyncPattern>> {
         if text.trim().is_empty() {
             return Err(invalid("the pattern is missing"));
         }
-        let pattern: SyncPattern = text.parse().map_err(|error: Error| invalid(error.reason()))?;
+        let pattern = parse_line(text).map_err(|error| invalid(error.reason()))?;
         patterns.push(SyncPattern { is_exception: exception.is_some(), list: Some(list.clone()), ..pattern });
     }
     // In rsync, the first match decides.
@@ -48,6 +48,26 @@ pub(crate) fn parse(name: &str, contents: &[u8]) -> Result<Vec<SyncPattern>> {
         patterns.reverse();
     }
     Ok(patterns)
+}
+
+/// Parses a pattern that matches with and without the blanks around it.
+fn parse_line(text: &str) -> Result<SyncPattern> {
+    let mut pattern: SyncPattern = text.parse()?;
+    let trimmed = trim_blanks(text);
+    if trimmed != text {
+        pattern.meanings.extend(trimmed.parse::<SyncPattern>()?.meanings);
+    }
+    Ok(pattern)
+}
+
+/// Removes outer spaces and tabs, except for one that a backslash escapes. A carriage return stays, because
+/// macOS stores the icon of a folder in a file whose name ends with one.
+fn trim_blanks(text: &str) -> &str {
+    const BLANKS: [char; 2] = [' ', '\t'];
+    let text = text.trim_start_matches(BLANKS);
+    let trimmed = text.trim_end_matches(BLANKS);
+    let backslashes = trimmed.len() - trimmed.trim_end_matches('\\').len();
+    text.get(..trimmed.len() + backslashes % 2).unwrap_or(text)
 }
 
 /// Decodes UTF-8, or UTF-16 with a byte order mark, which PowerShell writes. Invalid bytes are replaced.
@@ -81,6 +101,21 @@ mod tests {
             let excluded =
                 ["a.log", "#x", "keep.log", "a"].map(|name| options.leaves_out_path(Path::new(name)));
             assert_eq!(excluded, [true, true, false, false], "{}", contents.escape_ascii());
+        }
+    }
+
+    #[test]
+    fn carriage_returns_and_escaped_blanks_belong_to_the_pattern() {
+        for (contents, name) in [
+            ("Icon\r\r\n", "Icon\r"),
+            ("Icon[\r]\n", "Icon\r"),
+            ("Icon[\r]", "Icon\r"),
+            ("Icon\\ \n", "Icon "),
+            ("Icon\\  \n", "Icon "),
+        ] {
+            let options = SyncOptions::new().exclude_from("list", contents.as_bytes()).unwrap();
+            assert!(options.leaves_out_path(Path::new(name)), "{contents:?}");
+            assert!(!options.leaves_out_path(Path::new("Icon")), "{contents:?}");
         }
     }
 

@@ -29,6 +29,18 @@ fn patterns_accept_familiar_spellings_and_warn_if_they_match_nothing() {
     for pattern in ["./cache", "./cache/", "src/cache", "/src/cache", at("src/cache").to_str().unwrap()] {
         assert_eq!(planned(&format!("--exclude {pattern} src eggs:/data/d")), without_cache, "{pattern}");
     }
+    let assert_unmatched = |pattern: &str, destination: &str| {
+        let words = ["sync", "--dry-run", "--exclude", pattern, "src", destination];
+        ctl.run(words).code(0).says(&["matched nothing"]);
+    };
+    // Only the source's absolute path can turn a pattern into "everything".
+    for pattern in ["src/*", "/src/**", "src/***", "/data/d/*"] {
+        assert_unmatched(pattern, "eggs:/data/d");
+    }
+    assert_eq!(planned(&format!("--exclude {}/* src eggs:/data/d", at("src").display())), "");
+    // If the destination has the first name, a pattern refers to that entry.
+    ctl.ok("mkdir -p /other/src");
+    assert_unmatched("src/cache", "eggs:/other");
     assert_eq!(planned("--exclude *.tmp,*.log src eggs:/data/d"), "cache/x deep/cache/y");
     assert_eq!(planned("--exclude * --include */ --include *.log src eggs:/data/d"), "a.log keep.log");
     for list in ["\u{feff}# git\r\n*.log \r\n!keep.log\r\n\r\ncache/\r\n", "+ keep.log\n- *.log\n- cache/"] {
@@ -40,6 +52,7 @@ fn patterns_accept_familiar_spellings_and_warn_if_they_match_nothing() {
     for (options, warning) in [
         ("--include *.log", "add --exclude '*' --include '*/'"),
         ("--exclude cahce", "'cahce' matched nothing"),
+        ("--exclude *\t", "the blanks or line endings around it are part of the pattern"),
         ("--exclude cache,deep", "a comma does not separate patterns"),
         ("--exclude cache/y", "unless it begins with **/"),
     ] {
