@@ -211,7 +211,7 @@ fn the_copy_survives_the_loss_of_its_source_and_takes_its_place() {
 
     first.change(&["touch /data/lost"]);
     second.put("/data/b/own", 1);
-    second.assert_asks(&login, "changed since the last round, for example at /data/b/own");
+    second.assert_asks(&login, "modified since the last sync, for example at /data/b/own");
 
     first.up.kill();
     let mut follower = second.follow(&login, "--every 200ms --timeout 3s");
