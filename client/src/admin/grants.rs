@@ -86,7 +86,6 @@ impl Client {
 
     /// Lets unsigned S3 requests read in a directory, on behalf of an admin's access key. The registry looks
     /// up the directory's path.
-    #[doc(hidden)]
     pub async fn grant_public_reads(&self, directory: InodeId, is_unlisted: bool) -> Result<()> {
         let set = pb::SetGrant {
             user: ANONYMOUS.to_owned(),
@@ -99,7 +98,6 @@ impl Client {
     }
 
     /// Revokes the grant of unsigned S3 requests on a directory, on behalf of an admin's access key.
-    #[doc(hidden)]
     pub async fn revoke_public_access(&self, directory: InodeId) -> Result<()> {
         self.set_grant(ANONYMOUS, directory, Vec::new(), pb::UserRole::None.into()).await
     }

@@ -202,7 +202,6 @@ impl Listing {
 
     /// Returns when the file with this name, from the most recent page, got its S3 key. Returns `None` unless
     /// the file was last moved between the two names of that key.
-    #[doc(hidden)]
     pub fn key_since(&self, name: &[u8]) -> Option<Time> {
         self.key_times.get(name).copied()
     }

@@ -69,7 +69,6 @@ impl Client {
     }
 
     /// Like [`Client::list_deaths`], for a name in `directory`, which may itself be deleted.
-    #[doc(hidden)]
     pub fn list_deaths_in(&self, directory: InodeId, name: Bytes) -> Deaths {
         let options = ListOptions { dead: true, prefix: name.clone(), ..ListOptions::default() };
         Deaths { listing: self.list_inode(directory, options), name }
