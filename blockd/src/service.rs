@@ -25,8 +25,7 @@ use crate::counters::LastReport;
 use crate::disk::{Disk, DiskConfig, Refusal};
 use crate::limits::{
     BATCHES_BYTES_MAX, CHECK_INTERVAL, DRAIN_MAX, MAINTENANCE_INTERVAL, MAINTENANCE_PAUSE, PIECES_QUEUED,
-    READ_PIECE_BYTES, READS_MAX, SILENCE_MAX, TRANSFER_MAX, WAIT_MAX, WAITING_MAX, WRITES_MAX,
-    WRITES_PER_DISK_MAX, for_memory,
+    READ_PIECE_BYTES, READS_MAX, SILENCE_MAX, TRANSFER_MAX, WAIT_MAX, WAITING_MAX, WRITES_MAX, for_memory,
 };
 use crate::opening::{ForeignDiskAction, OpenOutcome, open_all, prepare};
 use crate::store::{OpenError, segment_path};
@@ -183,10 +182,10 @@ impl Service {
         &self.inner.meter
     }
 
-    /// Returns the number of blocks that are being written to a disk. For tests.
+    /// Returns the number of blocks that are being written to a disk, or erased from it. For tests.
     pub fn arriving(&self, service: BlockServiceId) -> usize {
-        self.disk(service.0)
-            .map_or(0, |disk| for_memory(WRITES_PER_DISK_MAX) - disk.writes.available_permits())
+        let store = self.disk(service.0).ok().and_then(|disk| disk.store().ok());
+        store.map_or(0, |store| store.claimed())
     }
 
     /// Returns the segment file of a block and the block's extent in that file. For tests.

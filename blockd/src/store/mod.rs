@@ -317,6 +317,11 @@ impl Store {
         self.options.is_borrowed && numbers(&self.segments).is_ok_and(lacks_one)
     }
 
+    /// Returns the number of blocks whose exclusive lock is taken.
+    pub(crate) fn claimed(&self) -> usize {
+        self.claims.lock().len()
+    }
+
     /// Returns whether the disk's file system currently rejects writes.
     pub fn mounted_read_only(&self) -> bool {
         self.options.is_borrowed
