@@ -42,8 +42,6 @@ use crate::write::file::SetAttributes;
 /// small so that listings start quickly.
 const FIRST_PAGE: u32 = 256;
 const PAGE: u32 = 2048;
-/// Number of entries prefetched together with a looked-up name.
-const NEARBY: u32 = 1024;
 
 const _: () = assert!(TRUSTED_FOR.as_millis() < PUBLISH_PAUSE.as_millis(), "MT-20");
 
@@ -149,17 +147,6 @@ impl MountedCluster {
         let first = page(listing.next_page().await?.unwrap_or_default(), listing.has_ended());
         let ahead = listing.into_listed_ahead().into_iter();
         Ok(Answer::Pages(first, ahead.map(|(inode, entries)| (inode, page(entries, true))).collect()))
-    }
-
-    async fn nearby(&self, directory: InodeId, after: &Bytes) -> Result<Page, MountCallError> {
-        // Under a read delegation, request only one entry. The delegation fetches pages by itself, and
-        // answers each lookup faster than a page can be copied.
-        let page = if self.client.has_shared_hold(directory) { 1 } else { NEARBY };
-        let options = ListOptions { after: after.clone(), attributes: true, page, ..ListOptions::default() };
-        let listing = self.directory(directory)?.list(options);
-        let mut listing = listing.without_asking_others().without_asking_about_moves();
-        let entries = listing.next_page().await?.unwrap_or_default();
-        Ok(Page { entries: entries.into_iter().map(listed).collect(), ended: listing.has_ended() })
     }
 
     /// Creates an overlayfs whiteout. Quotas are not checked, because the rename has already happened.
@@ -500,7 +487,6 @@ impl RunningMount {
             Call::List { view, directory, after, first, plus } => {
                 Answer::Page(self.list_page(*view, *directory, after, *first, *plus).await?)
             }
-            Call::Nearby { directory, after, .. } => Answer::Page(cluster.nearby(*directory, after).await?),
             Call::ListAhead { directory, next } => cluster.list_ahead(*directory, next).await?,
             Call::Named { place } => Answer::Found(match request {
                 Request::Attributes { node } => self.count_links(*node, place).await?,

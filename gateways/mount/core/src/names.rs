@@ -30,7 +30,6 @@ mod lock_files;
 mod locked;
 mod lookup;
 mod lookup_open;
-mod lookup_prefetch;
 mod make;
 mod moved;
 mod newest;
@@ -68,7 +67,6 @@ use listing_cache::LargeListingCache;
 use locked::Locked;
 pub use locked::{BelievedDirectory, Doubted, Lockable};
 use lookup_open::ThreadLookup;
-use lookup_prefetch::LookupPrefetcher;
 use moved::RemoteRenameTracker;
 use nodes::Nodes;
 use offsets::CookieNames;
@@ -120,7 +118,6 @@ pub struct Names {
     changed_names: RecentNames,
     /// For each name whose removal is in progress, the node that the name pointed to.
     removing: BTreeMap<NameInDir, NodeId>,
-    nearby: LookupPrefetcher,
     kept: LargeListingCache,
     walk: TreeWalkPrefetcher,
     small_files: SmallFiles,
@@ -183,7 +180,6 @@ impl Names {
             changes: 0,
             changed_names: RecentNames::default(),
             removing: BTreeMap::new(),
-            nearby: LookupPrefetcher::default(),
             kept: LargeListingCache::default(),
             walk: TreeWalkPrefetcher::default(),
             small_files: SmallFiles::default(),

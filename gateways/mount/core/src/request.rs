@@ -315,9 +315,6 @@ pub enum Call {
     /// Lists a directory's names after `after`. The first of them gets the entry number `first`. Answers
     /// `Page`.
     List { view: View, directory: InodeId, after: Bytes, first: u64, plus: bool },
-    /// Prefetches a directory's names after `after`, with the attributes that the directory's own shard
-    /// stores. `asked_at` is the current time. Answers `Page`.
-    Nearby { directory: InodeId, after: Bytes, asked_at: Duration },
     /// Lists the first page of a directory, with attributes, and prefetches listings for a tree walk that
     /// descends into the directory and then continues with `next`. Answers `Pages`.
     ListAhead { directory: InodeId, next: Vec<InodeId> },

@@ -93,7 +93,7 @@ impl Names {
         if found.attributes.links.is_none() && self.is_as_asked(View::Now, &name, asked) {
             self.nodes.put(id, Some(name.clone()));
         }
-        let id = self.seen((View::Now, name), found, asked, self.now).shown.node;
+        let id = self.seen((View::Now, name), found, asked).shown.node;
         if let Some(node) = self.nodes.get_mut(id) {
             // Avoid refusing the next open with ESTALE, because the kernel does not retry an open by handle.
             node.has_news = false;

@@ -38,7 +38,7 @@ impl Names {
             _ => return Err(Errno::IO),
         };
         self.move_to_anchor(*node, found.attributes.links.ok_or(Errno::IO)?);
-        let entry = self.seen((View::Now, to.clone()), found, question.asked, self.now);
+        let entry = self.seen((View::Now, to.clone()), found, question.asked);
         self.has_changed(parent, to, at);
         if !from.directory.is_anchor() {
             self.changed_names.note(self.changes, from.clone());
@@ -96,7 +96,6 @@ impl Names {
         (view, name): (View, NameInDir),
         (found, links): (InodeInfo, Links),
         asked: u64,
-        learned_at: Duration,
     ) -> Entry {
         let is_it = |id: &NodeId| {
             self.nodes.get(*id).is_some_and(|node| node.attributes.identity == found.attributes.identity)
@@ -110,7 +109,7 @@ impl Names {
         if let Some(other) = self.nodes.at(view, &name).filter(|_| self.is_as_asked(view, &name, asked)) {
             self.nodes.put(other, None);
         }
-        let mut entry = self.seen((view, links.place()), found, asked, learned_at);
+        let mut entry = self.seen((view, links.place()), found, asked);
         self.nodes.add_link(entry.shown.node, name);
         entry.shown.links = entry.shown.links.max(1);
         Entry { believed: if view == View::Now { Duration::ZERO } else { entry.believed }, ..entry }

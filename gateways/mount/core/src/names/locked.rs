@@ -158,7 +158,6 @@ impl Names {
     pub fn doubt_all(&mut self) -> (Vec<Doubted>, Duration) {
         self.changes += 1;
         self.locked.granted = self.changes;
-        self.nearby = super::LookupPrefetcher::default();
         self.walk.interrupt();
         let named = std::mem::take(&mut self.nodes.named);
         let believed = self.settings.believed;

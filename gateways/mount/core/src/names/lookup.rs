@@ -22,13 +22,6 @@ impl Names {
         let place = NameInDir { directory, name: name.clone() };
         // Combine the lookup with an open only in the current view. In other views, the kernel caches names.
         let open = if view == View::Now { self.expect_open(thread, &place) } else { None };
-        if view == View::Now
-            && open.is_none()
-            && !self.nodes.at(view, &place).is_some_and(|id| self.may_grow(id))
-            && let Some(step) = self.look_nearby(&place, thread)
-        {
-            return step;
-        }
         Ok(RequestStep::Ask(Call::Lookup { view, place, open }))
     }
 
@@ -39,24 +32,11 @@ impl Names {
     }
 
     pub(super) fn looked_up(&mut self, question: &Question, answer: Outcome) -> Decision {
-        let Request::Lookup { name, thread, .. } = &question.request else { return Err(Errno::IO) };
+        let Request::Lookup { thread, .. } = &question.request else { return Err(Errno::IO) };
         match &question.call {
             Call::Lookup { view, place, open } => {
-                if *view == View::Now && answer.is_ok() {
-                    self.nearby.have_found(place.directory, self.now);
-                }
                 let open = open.filter(|_| matches!(answer, Ok(Answer::Opened(_))));
                 self.have_looked_up((*view, place), (*thread, open), question.asked, answer)
-            }
-            Call::Nearby { directory, asked_at, .. } => {
-                let view = View::Now;
-                let place = NameInDir { directory: *directory, name: name.clone() };
-                match self.have_nearby(&place, (*asked_at, question.asked), answer) {
-                    Some(answer) => {
-                        self.have_looked_up((view, &place), (*thread, None), question.asked, answer)
-                    }
-                    None => Ok(RequestStep::Ask(Call::Lookup { view, place, open: None })),
-                }
             }
             call @ Call::IsRenaming { .. } => self.have_seen_thread(call, &answer),
             call => {
@@ -83,7 +63,7 @@ impl Names {
                 let version = found.attributes.inode;
                 let is_file = found.attributes.is_file();
                 let is_moved = view == View::Now && self.may_fool_rename(thread, place, &found.attributes);
-                let mut entry = self.seen((view, place.clone()), found, asked, self.now);
+                let mut entry = self.seen((view, place.clone()), found, asked);
                 match open {
                     Some(_) => entry.believed = Duration::ZERO,
                     None => self.believe(&entry),
@@ -115,9 +95,6 @@ impl Names {
         if let Some(node) = self.nodes.at(view, place) {
             self.nodes.put(node, None);
         }
-        if view == View::Now {
-            self.nearby.forget_name(place);
-        }
         match view {
             View::At(_) => self.ttl_for(view),
             // Do not let the kernel cache a missing name: another host may create and close a file of this
@@ -139,11 +116,11 @@ impl Names {
             // Only a lookup can find out whether the open file should follow the new version, so force the
             // kernel to send one.
             let open = InodeInfo { attributes: node.attributes, xattrs: node.xattrs.clone() };
-            let shown = self.seen(place, open, asked, self.now).shown;
+            let shown = self.seen(place, open, asked).shown;
             self.nodes.outdate(shown.node);
             return Entry { shown: Shown { believed: Duration::ZERO, ..shown }, believed: Duration::ZERO };
         }
-        let entry = self.seen(place, found, asked, self.now);
+        let entry = self.seen(place, found, asked);
         self.believe(&entry);
         entry
     }
@@ -156,24 +133,17 @@ impl Names {
         }
     }
 
-    /// Records what was found under a name, and returns its entry. The answer's age is counted from
-    /// `learned_at`.
-    pub(super) fn seen(
-        &mut self,
-        (view, place): (View, NameInDir),
-        found: InodeInfo,
-        asked: u64,
-        learned_at: Duration,
-    ) -> Entry {
+    /// Records what was found under a name, and returns its entry.
+    pub(super) fn seen(&mut self, (view, place): (View, NameInDir), found: InodeInfo, asked: u64) -> Entry {
         if let Some(links) = found.attributes.links.filter(|_| !place.directory.is_anchor()) {
-            return self.seen_link((view, place), (found, links), asked, learned_at);
+            return self.seen_link((view, place), (found, links), asked);
         }
         let believed = if asked < self.locked.granted { Duration::ZERO } else { self.ttl_for(view) };
         let is_removed = self.nodes.is_removed_since(view, found.attributes.inode, asked);
         let name_is_new = self.is_as_asked(view, &place, asked) && !is_removed;
         let found_in = place.directory;
         let (place, outdated) = if name_is_new { (Some(place), None) } else { (None, Some(place)) };
-        let seen = self.nodes.found(view, place, found, asked, learned_at + believed);
+        let seen = self.nodes.found(view, place, found, asked, self.now + believed);
         if let Some(place) = outdated {
             self.nodes.was_at(seen.id, place);
         }

@@ -53,7 +53,6 @@ impl Names {
         if is_known_better || found.as_ref().is_some_and(|found| found.attributes.inode == node.inode()) {
             return self.change_of(id, &question.request);
         }
-        self.nearby.forget(place.directory);
         match found {
             // Require the same owner, because the kernel has checked permissions against the owner that it
             // has cached.
@@ -62,7 +61,7 @@ impl Names {
             {
                 let newest = found.attributes.inode;
                 if node.handles == 0 {
-                    let entry = self.seen((View::Now, place.clone()), found, question.asked, self.now);
+                    let entry = self.seen((View::Now, place.clone()), found, question.asked);
                     self.nodes.forget(entry.shown.node, 1);
                     self.nodes.get_mut(id).ok_or(Errno::STALE)?.has_news = true;
                 }

@@ -169,9 +169,6 @@ pub(super) struct Nodes {
     pub count_max: usize,
     /// Where the scan for nodes to evict continues.
     eviction_cursor: NodeId,
-    /// The mount's change counter at the last change to the attributes or contents of any node that has since
-    /// been forgotten.
-    last_forgotten_change: u64,
     /// The mount's change counter at the last change that may have added or removed a hard link.
     last_link_change: u64,
 }
@@ -190,7 +187,6 @@ impl Nodes {
             observations: None,
             count_max: NODES_MAX,
             eviction_cursor: NodeId::ROOT,
-            last_forgotten_change: 0,
             last_link_change: 0,
         };
         nodes.insert(NodeId::ROOT, view, root, known_until);
@@ -226,12 +222,6 @@ impl Nodes {
         let before = node.inode();
         (node.attributes.inode, node.known_until) = (inode, Duration::ZERO);
         self.stand_for(id, view, before, inode);
-    }
-
-    /// Returns the change counter of the last change to any forgotten node. An answer requested before that
-    /// change may describe the file's old state.
-    pub fn last_forgotten_change(&self) -> u64 {
-        self.last_forgotten_change
     }
 
     /// Records that a name was linked, removed or replaced, which may affect the link count of any file with
@@ -582,7 +572,6 @@ impl Nodes {
         self.named.remove(&id);
         self.forget_links(id, 0);
         if let Some(node) = self.nodes.remove(&id) {
-            self.last_forgotten_change = self.last_forgotten_change.max(node.changed);
             self.unmap(id, node.view, node.inode());
         }
     }

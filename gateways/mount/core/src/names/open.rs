@@ -227,7 +227,6 @@ impl Names {
             _ if is_found_again => None,
             Some(_) if is_second => None,
             Some(place) if place == *asked => {
-                self.nearby.forget(place.directory);
                 self.note_refusal(how.thread, Some(place));
                 return Err(Errno::STALE);
             }

@@ -81,7 +81,7 @@ impl Reachable {
 fn directory_of(call: &Call) -> Option<InodeId> {
     match call {
         Call::Lookup { view: View::Now, place, .. } | Call::Make { place, .. } => Some(place.directory),
-        Call::List { view: View::Now, directory, .. } | Call::Nearby { directory, .. } => Some(*directory),
+        Call::List { view: View::Now, directory, .. } => Some(*directory),
         _ => None,
     }
 }
@@ -114,7 +114,7 @@ impl Names {
         };
         let may_lack_names = match (&question.call, &answer) {
             // The directory itself is gone.
-            (Call::List { .. } | Call::Nearby { .. } | Call::Make { .. }, Err(Errno::NOENT)) => {
+            (Call::List { .. } | Call::Make { .. }, Err(Errno::NOENT)) => {
                 self.reachable.0.clear();
                 true
             }
@@ -181,13 +181,8 @@ impl Names {
             Some(held) if directory_of(&held.question.call) == Some(directory) => {
                 self.trust(&held.question, held.answer.clone())
             }
-            held => {
-                // If an answer was deferred, the mount's root has moved to another directory. A prefetch page
-                // requested in the old directory will never arrive.
-                let former = held.as_ref().and_then(|held| directory_of(&held.question.call));
-                former.into_iter().for_each(|former| self.nearby.forget(former));
-                self.begin(request)
-            }
+            // If an answer was deferred, the mount's root has moved to another directory since.
+            _ => self.begin(request),
         }
     }
 

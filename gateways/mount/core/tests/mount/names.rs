@@ -3,7 +3,6 @@
 mod files;
 mod listings;
 mod lock_files;
-mod nearby;
 mod others;
 mod reachable;
 mod schedules;

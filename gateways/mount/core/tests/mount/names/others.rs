@@ -25,6 +25,22 @@ fn mode(world: &World, inode: InodeId) -> u32 {
     world.cluster.inodes[&inode].attributes.mode
 }
 
+/// The kernel fails `mkdir` and `O_EXCL` by itself if a lookup finds the name.
+#[test]
+fn lookup_does_not_find_a_name_that_another_host_has_just_removed() {
+    let mut world = World::new();
+    let names: Vec<String> = (0..100).map(|number| format!("file-{number:03}")).collect();
+    world.cluster.page = names.len();
+    for name in &names {
+        world.cluster.put(InodeId::ROOT, name, InodeType::File);
+    }
+    for pair in names.chunks(2) {
+        world.lookup(ROOT, &pair[0]);
+        world.cluster.names.remove(&place(InodeId::ROOT, &pair[1]));
+        assert_eq!(world.try_lookup(ROOT, &pair[1]).err(), Some(Errno::NOENT), "{}", pair[1]);
+    }
+}
+
 #[test]
 fn rename_that_lost_a_race_looks_up_its_source_again() {
     let mut world = World::new();

@@ -140,7 +140,6 @@ impl Cluster {
             }
             Call::ReadLink { .. } => Answer::Target("target".into()),
             Call::List { directory, after, plus, .. } => Answer::Page(self.list(*directory, after, *plus)),
-            Call::Nearby { directory, after, .. } => Answer::Page(self.list(*directory, after, false)),
             Call::ListAhead { directory, next } => {
                 let page = |directory| self.list(directory, &Bytes::new(), true);
                 Answer::Pages(page(*directory), next.iter().map(|&next| (next, page(next))).collect())
@@ -229,8 +228,6 @@ pub struct World {
     pub now: Duration,
     /// Number of calls that were answered.
     pub calls: u32,
-    /// Whether one of the answered calls was a lookup prefetch.
-    pub has_listed: bool,
     /// Calls in flight.
     pub asked: BTreeMap<RequestId, Box<Question>>,
     pub replies: BTreeMap<RequestId, Result<Reply, Errno>>,
@@ -270,7 +267,6 @@ impl World {
             names: Names::new(settings, root, Duration::ZERO),
             now: Duration::ZERO,
             calls: 0,
-            has_listed: false,
             asked: BTreeMap::new(),
             replies: BTreeMap::new(),
             open: Vec::new(),
@@ -296,7 +292,6 @@ impl World {
         let question = self.asked.remove(&id).expect("a call on its way");
         let answer = self.cluster.answer(&question.call);
         self.calls += 1;
-        self.has_listed |= matches!(question.call, Call::Nearby { .. });
         self.deliver(id, question, answer);
     }
 
