@@ -57,6 +57,7 @@ const SIZES: &[(&str, &[Variable])] = &[
         &[("EGGS_TEST_REQUESTS", "2000"), ("EGGS_TEST_ROUNDS", "20"), ("EGGS_TEST_STRIDE", "1")],
     ),
     ("s3::crowd::responses_stay_correct", &[("EGGS_TEST_ROUNDS", "9")]),
+    ("^root::(access::needs::versions_still|settings::every_setting)", &[("EGGS_TEST_STRIDE", "1")]),
     ("^hosts::starved::", &[("EGGS_TEST_CORE_PARTS", "10")]),
     ("^hosts::month::", &[("EGGS_TEST_SECONDS", "300")]),
 ];

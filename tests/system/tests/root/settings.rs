@@ -1,5 +1,7 @@
 //! Tests that all directory settings have the same lifecycle (SE-1, SE-2). Every kind of setting is combined
 //! with every operation that moves, replaces or removes directories, and with a restore from a backup.
+//!
+//! Every second combination runs, or all of them with `EGGS_TEST_STRIDE=1`.
 
 use std::fs;
 use std::io::{ErrorKind, Write};
@@ -11,7 +13,7 @@ use std::time::{Duration, Instant};
 use eggs_proto::limits::LEVEL_0_4_0;
 use eggs_proto::settings::Setting;
 use eggs_tests::{
-    Ctl, MountedDirectory, Process, TOO_LONG, Up, bytes, reserve_port, run, runtime, scratch, until,
+    Ctl, MountedDirectory, Process, TOO_LONG, Up, bytes, reserve_port, run, runtime, scratch, sized, until,
     until_level, write_private,
 };
 
@@ -499,11 +501,13 @@ fn assert_settings_outlive_a_restore(cluster: Cluster, folder: &Path) {
 fn every_setting_survives_every_change_of_its_directory() {
     let folder = scratch();
     let cluster = Cluster::start(folder.path());
+    let stride = sized("EGGS_TEST_STRIDE", 2) as usize;
     let failed_in = |change| {
         let fails = |&setting: &Setting| {
             catch_unwind(AssertUnwindSafe(|| Cell::run(&cluster, folder.path(), setting, change))).is_err()
         };
-        Setting::ALL.into_iter().filter(fails).map(|setting| (setting, change)).collect::<Vec<_>>()
+        let settings = Setting::ALL.into_iter().skip(change as usize % stride).step_by(stride);
+        settings.filter(fails).map(|setting| (setting, change)).collect::<Vec<_>>()
     };
     let failed = std::thread::scope(|scope| {
         let columns = CHANGES.map(|change| scope.spawn(move || failed_in(change)));

@@ -3,6 +3,8 @@
 //! Each cell of the test matrix has a directory `work`, on which the destroyer runs, and a directory `data`
 //! outside the area of the user with a grant. One client writes most files in quick succession, so all but
 //! its first files use reserved places (ADR 0064).
+//!
+//! The cells alternate between one shard and two. With `EGGS_TEST_STRIDE=1`, each cell is tested with both.
 
 use std::time::{Duration, Instant};
 
@@ -17,7 +19,8 @@ use eggs_proto::names::ANCHORED;
 use eggs_proto::pass::Pass;
 use eggs_proto::{InodeId, Time, pb};
 use eggs_tests::{
-    Ctl, TOO_LONG, Up, blocks, bytes, runtime, scratch, until, until_hard_links_are_allowed, until_level,
+    Ctl, TOO_LONG, Up, blocks, bytes, runtime, scratch, sized, until, until_hard_links_are_allowed,
+    until_level,
 };
 use serde_json::json;
 
@@ -339,12 +342,15 @@ async fn plant_column(
     is_wanted: fn(Case) -> bool,
 ) -> Vec<Cell> {
     let mut cells = Vec::new();
+    let stride = sized("EGGS_TEST_STRIDE", 2) as usize;
     let is_lock = |need| matches!(need, Need::LockedSnapshot | Need::ObjectLock);
     let needs =
         Need::ALL.into_iter().filter(|&need| door != DestroyerInterface::RequestOfAdmin || is_lock(need));
     let rows = needs.flat_map(|need| cases(need).iter().map(move |&case| (need, case)));
     for (need, case) in rows.filter(|&(_, case)| is_wanted(case)) {
-        for place in ["near", "far"] {
+        for place in
+            ["near", "far"].into_iter().skip((case as usize + door as usize) % stride).step_by(stride)
+        {
             let work = format!("/near/area/{door:?}/{case:?}-{place}");
             let data = format!("/{place}/{HIDDEN}/{door:?}-{case:?}");
             client.mkdir_all(&work).await.unwrap();
