@@ -4,7 +4,7 @@ use object_store::list::PaginatedListOptions;
 
 use crate::{Bucket, Error, ErrorKind, Provider, listing};
 
-/// What a request must be allowed to do.
+/// The permission that a request needs.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Permission {
     List,

@@ -1,8 +1,8 @@
 //! Handles the last operand of `mv`, `cp` and similar commands, which is either the new name of the source or
 //! the directory that receives the sources.
 
-use eggs_client::{Client, Refusal};
-use eggs_trees::ClusterPath;
+use eggs_client::{Client, Refusal, View};
+use eggs_trees::{ClusterPath, SourceNames};
 
 use crate::context::failure;
 use crate::failure::{CommandFailure, Outcome};
@@ -23,6 +23,13 @@ pub fn inside(source: &ClusterPath, destination: &ClusterPath) -> Outcome<Cluste
             Err(CommandFailure::refused(source, "the root directory cannot be moved or copied into another"))
         }
     }
+}
+
+/// Fails for a file that would replace an earlier source with the same name. Directories replace nothing.
+pub async fn claim_name(names: &mut SourceNames, view: &View, source: &ClusterPath) -> Outcome {
+    let Err(conflict) = names.claim(source.name().unwrap_or_default(), source) else { return Ok(()) };
+    let found = view.stat(source).await.map_err(|error| failure(source, error))?;
+    if found.is_directory() { Ok(()) } else { Err(conflict.into()) }
 }
 
 /// Returns whether the sources go *into* the destination directory, rather than take the destination's name.

@@ -293,9 +293,14 @@ impl BucketSyncJob {
         if self.direction == BucketSyncDirection::Fetch {
             return Ok(true);
         }
+        Ok(!self.objects_hide_directories().await?)
+    }
+
+    /// Returns whether the server lists nothing below `a/` while an object `a` exists.
+    async fn objects_hide_directories(&self) -> Result<bool> {
         let ask = || async { self.bucket.list("", None).await.map(|page| page.objects_hide_directories) };
         let hides = self.objects_hide_directories.get_or_try_init(ask).await;
-        hides.map(|hides| !hides).map_err(|error| self.failure("", &error))
+        hides.copied().map_err(|error| self.failure("", &error))
     }
 
     /// Counts and reports the attributes that were not preserved in a copy.

@@ -22,7 +22,8 @@ use crate::transfer::sending::{ClusterFileUpload, Original};
 use crate::walk;
 use crate::xattrs::MirroredXattrs;
 use crate::{
-    About, ClusterPath, Copied, CopyOptions, Error, Hint, NotKept, Operation, Result, TreePath, Trees, xattrs,
+    About, ClusterPath, Copied, CopyOptions, Error, Hint, NotKept, Operation, Result, TreePath, Trees,
+    placeholders, xattrs,
 };
 
 impl Trees {
@@ -100,6 +101,7 @@ async fn copy(copier: &Arc<CopyTree>, source: &ClusterPath, to: &ClusterPath, re
             return Err(Error::refused(source, "source and destination are the same file"));
         }
         if is_read {
+            placeholders::refuse_named(view, source, &found).await?;
             return copier.copy_file(source, to).await;
         }
         let into = client.directory(to.parent()).await.about(to)?;

@@ -29,7 +29,9 @@ use crate::pages::{self, PageVisitor, PagedDirectory};
 use crate::run::OperationRun;
 use crate::transfer::Transfer;
 use crate::transfer::hard_links::LinkedFile;
-use crate::{About, ClusterPath, Copied, CopyOptions, Error, Event, Hint, Operation, Result, Trees};
+use crate::{
+    About, ClusterPath, Copied, CopyOptions, Error, Event, Hint, Operation, Result, Trees, placeholders,
+};
 use files::{DownloadDirectory, Downloader};
 use large::{begin_to_fill, is_half_filled};
 
@@ -172,6 +174,7 @@ impl GetPlan<'_> {
         if found.is_directory() && !self.recursive {
             return Err(Error::refused(source, "is a directory").with_hint(Hint::CopyRecursively));
         }
+        placeholders::refuse_named(view, source, &found).await?;
         Ok(found)
     }
 

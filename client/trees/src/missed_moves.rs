@@ -7,9 +7,10 @@
 //! If that history is not kept, a moved entry cannot be told from a new one. Every entry that the walk has not
 //! listed is then unexplained.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 
-use eggs_client::{Client, ListOptions, View};
+use bytes::Bytes;
+use eggs_client::{Client, Entry, ListOptions, View};
 use eggs_proto::limits::CLOCK_OFFSET_MAX;
 use eggs_proto::{InodeId, Time};
 use parking_lot::Mutex;
@@ -32,12 +33,29 @@ struct ListedTree {
     entries: Vec<InodeId>,
 }
 
+/// An entry that the tree has at some instant, and that the walk has not listed.
+struct UnlistedEntry {
+    directory: InodeId,
+    name: Bytes,
+    inode: InodeId,
+    path: TreePath,
+}
+
+struct UnlistedEntries {
+    entries: Vec<UnlistedEntry>,
+    /// Whether the whole tree could be read at that instant.
+    is_complete: bool,
+}
+
+/// The entries that left their places before the walk reached them, by their inodes.
+type Departures = HashMap<InodeId, UnlistedEntry>;
+
 /// The current paths of the entries that a walk has not listed.
 #[derive(Default)]
 pub(crate) struct MissedEntries {
-    moved: Vec<TreePath>,
+    pub(crate) moved: Vec<String>,
     /// Entries that were either created or moved.
-    unexplained: Vec<TreePath>,
+    pub(crate) unexplained: Vec<String>,
 }
 
 /// How a copy reports entries that were either created or moved while it was running.
@@ -75,30 +93,46 @@ impl MoveCheck {
             return Ok(MissedEntries::default());
         }
         walk.entries.sort_unstable();
-        let mut departed = HashSet::new();
-        let note_departed = |inode, _: &TreePath| departed.insert(inode);
-        let knows_departures = walk.visit_unlisted(&self.client.at(walk.began), note_departed).await?;
+        let at_start = walk.unlisted(&self.client.at(walk.began), |_| true).await?;
+        let departed: Departures = at_start.entries.into_iter().map(|found| (found.inode, found)).collect();
         let mut missed = MissedEntries::default();
-        if knows_departures && departed.is_empty() {
+        if at_start.is_complete && departed.is_empty() {
             return Ok(missed);
         }
-        // If the end of the walk is not kept either, the present is the closest state.
-        for at in [ended, Time::ZERO] {
-            missed = MissedEntries::default();
-            let note_missed = |inode, path: &TreePath| {
-                let is_moved = departed.contains(&inode);
-                if is_moved {
-                    missed.moved.push(path.clone());
-                } else if !knows_departures {
-                    missed.unexplained.push(path.clone());
-                }
-                !is_moved
-            };
-            if walk.visit_unlisted(&self.client.at(at), note_missed).await? {
-                break;
+        let is_new = |inode| !departed.contains_key(&inode);
+        let mut at_end = walk.unlisted(&self.client.at(ended), is_new).await?;
+        if !at_end.is_complete {
+            // The end of the walk is not kept, and the present is the closest state.
+            at_end = walk.unlisted(&self.client.at(Time::ZERO), is_new).await?;
+        }
+        for found in at_end.entries {
+            if !is_new(found.inode) || self.replaces_moved_file(&found, &departed).await? {
+                missed.moved.push(found.path.to_string());
+            } else if !at_start.is_complete {
+                missed.unexplained.push(found.path.to_string());
             }
         }
         Ok(missed)
+    }
+
+    /// Returns whether a file was moved to this name and then saved, which has given it a new inode.
+    async fn replaces_moved_file(&self, found: &UnlistedEntry, departed: &Departures) -> Result<bool> {
+        let name = &found.name;
+        let came_from_elsewhere = |earlier: &Entry| {
+            let origin = departed.get(&earlier.target);
+            origin.is_some_and(|origin| origin.directory != found.directory || origin.name != name)
+        };
+        let options = ListOptions { dead: true, prefix: name.clone(), ..ListOptions::default() };
+        let mut history = self.client.list_inode(found.directory, options);
+        while let Some(Some(page)) = unless_refused(history.next_page().await).about(&found.path)? {
+            if page.iter().any(|earlier| earlier.name == name && came_from_elsewhere(earlier)) {
+                return Ok(true);
+            }
+            if page.last().is_some_and(|last| last.name != name) {
+                break;
+            }
+        }
+        Ok(false)
     }
 
     /// Returns the directories that may have changed since `began`.
@@ -123,22 +157,17 @@ impl MoveCheck {
 }
 
 impl ListedTree {
-    /// Calls `visit` for each entry that the directories have in `view`, and that the walk has not listed.
-    /// Continues below such an entry if it is a directory and `visit` returns true. Returns false if part
-    /// of the view could not be read.
-    async fn visit_unlisted(
-        &self,
-        view: &View,
-        mut visit: impl FnMut(InodeId, &TreePath) -> bool,
-    ) -> Result<bool> {
-        let mut is_complete = true;
+    /// Returns the entries that the directories have in `view`, and that the walk has not listed. Continues
+    /// below such an entry if it is a directory and `descends` returns true for it.
+    async fn unlisted(&self, view: &View, descends: impl Fn(InodeId) -> bool) -> Result<UnlistedEntries> {
+        let mut unlisted = UnlistedEntries { entries: Vec::new(), is_complete: true };
         let mut pending = self.directories.clone();
         while let Some((directory, above)) = pending.pop() {
             let mut listing = view.list_inode(directory, ListOptions::default());
             loop {
                 let page = match listing.next_page().await {
                     Err(error) if error.refusal().is_some() => {
-                        is_complete &= error.is_not_found();
+                        unlisted.is_complete &= error.is_not_found();
                         None
                     }
                     page => page.about(&above)?,
@@ -152,13 +181,19 @@ impl ListedTree {
                         continue;
                     }
                     let path = above.join(&entry.name);
-                    if visit(entry.target, &path) && is_directory {
-                        pending.push((entry.target, path));
+                    if is_directory && descends(entry.target) {
+                        pending.push((entry.target, path.clone()));
                     }
+                    unlisted.entries.push(UnlistedEntry {
+                        directory,
+                        name: entry.name,
+                        inode: entry.target,
+                        path,
+                    });
                 }
             }
         }
-        Ok(is_complete)
+        Ok(unlisted)
     }
 }
 
@@ -167,18 +202,18 @@ impl MissedEntries {
         self.moved.is_empty() && self.unexplained.is_empty()
     }
 
-    /// Reports the entries, with `top` before each path. Fails if any is known to have been moved.
-    pub(crate) fn report(&self, run: &OperationRun, top: &str, unexplained: OnUnexplained) -> Result {
+    /// Reports the entries. Fails if any is known to have been moved.
+    pub(crate) fn report(&self, run: &OperationRun, unexplained: OnUnexplained) -> Result {
         let mut result = Ok(());
         for path in &self.moved {
             let why = "not copied: it was moved while the tree was being read";
-            run.tolerate(Error::refused(format!("{top}{path}"), why))?;
+            run.tolerate(Error::refused(path, why))?;
             result = Err(Error::incomplete());
         }
         let Some((first, others)) = self.unexplained.split_first() else { return result };
         let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
         let why = "not copied: created or moved while the tree was being read";
-        let error = Error::refused(format!("{top}{first}{more}"), why);
+        let error = Error::refused(format!("{first}{more}"), why);
         match unexplained {
             OnUnexplained::Warn => run.report(Event::Warning(&error)).and(result),
             OnUnexplained::Fail => run.tolerate(error).and(Err(Error::incomplete())),

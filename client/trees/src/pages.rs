@@ -96,7 +96,7 @@ pub(crate) async fn visit<V: PageVisitor>(
     let pager = Arc::new(Pager { visitor, view: view.clone(), run: run.clone(), moves });
     walk::visit(pager.clone(), roots, run).await?;
     let Some(moves) = &pager.moves else { return Ok(()) };
-    Box::pin(moves.finish(run)).await?.report(run, "", OnUnexplained::Warn)
+    Box::pin(moves.finish(run)).await?.report(run, OnUnexplained::Warn)
 }
 
 /// Returns whether a missing directory is skipped, as if it had been removed before the walk. A missing

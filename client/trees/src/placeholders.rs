@@ -2,23 +2,46 @@
 //! has been written to them.
 //!
 //! A tree copy skips them, as a snapshot does, and keeps whatever the destination has under their names. A
-//! move by copying is refused, because it would take the names away from their writers.
+//! copy of the single file is refused. So is a move by copying, which would take the names away from their
+//! writers.
 
 use std::fmt::Display;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use eggs_client::upkeep::Upkeep;
-use eggs_client::{Client, ListOptions, View};
+use eggs_client::{Client, ListOptions, Metadata, View};
 use eggs_proto::{InodeId, Time, pb};
 
-use crate::error::unless_missing;
+use crate::error::{unless_missing, unless_refused};
 use crate::run::OperationRun;
 use crate::walk::{self, Entered, Visitor};
 use crate::{About, ClusterPath, Error, Event, Result, TreePath, Trees};
 
+const UNFINISHED: &str = "skipped: a mount has not finished writing it";
+
 pub(crate) fn report_left_out(run: &OperationRun, path: impl Display) -> Result {
-    run.report(Event::Skipped(&Error::refused(path, "skipped: a mount has not finished writing it")))
+    run.report(Event::Skipped(&Error::refused(path, UNFINISHED)))
+}
+
+/// Fails if `file`, which `view` has at `path`, is a placeholder.
+pub(crate) async fn refuse_named(view: &View, path: &ClusterPath, file: &Metadata) -> Result {
+    let may_be_one = view.time().is_unset() && file.is_file() && file.size == 0;
+    // A user who may read the file is not always allowed to list its directory.
+    if may_be_one
+        && unless_refused(is_placeholder(view.client(), path, file.inode).await).about(path)? == Some(true)
+    {
+        return Err(Error::refused(path, UNFINISHED));
+    }
+    Ok(())
+}
+
+async fn is_placeholder(client: &Client, path: &ClusterPath, file: InodeId) -> eggs_client::Result<bool> {
+    let parent = client.directory(path.parent()).await?;
+    let prefix = Bytes::copy_from_slice(path.name().unwrap_or_default());
+    let mut listing = parent.list(ListOptions { prefix, page: 1, ..ListOptions::default() });
+    listing.next_page().await?;
+    Ok(listing.is_placeholder(file))
 }
 
 /// Finds a placeholder (a new file that a mount has not published yet) at or below `path`, and returns its
@@ -38,11 +61,7 @@ pub(crate) async fn find(trees: &Trees, path: &ClusterPath) -> Result<Option<Tre
     if top.size > 0 {
         return Ok(None);
     }
-    let parent = client.directory(path.parent()).await.about(path)?;
-    let prefix = Bytes::copy_from_slice(path.name().unwrap_or_default());
-    let mut listing = parent.list(ListOptions { prefix, page: 1, ..ListOptions::default() });
-    listing.next_page().await.about(path)?;
-    Ok(listing.is_placeholder(top.inode).then(|| path.into()))
+    Ok(is_placeholder(client, path, top.inode).await.about(path)?.then(|| path.into()))
 }
 
 /// Returns whether a mount has reported that it is changing the file.

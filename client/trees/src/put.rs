@@ -17,12 +17,15 @@ use eggs_client::{AttributeChanges, Client, Directory, Refusal, file_time};
 use eggs_proto::{InodeId, SpecialFile, Time};
 use tokio::io::AsyncRead;
 
+use crate::local::moves::LocalMoveCheck;
 use crate::local::partial::is_partial;
 use crate::local::read::{LocalFile, LocalPage, not_kept, read_some};
 use crate::local::{ShortPath, own_name, special_file};
+use crate::missed_moves::OnUnexplained;
 use crate::overlap::{CopyEnds, Direction};
 use crate::path::check_local;
 use crate::run::OperationRun;
+use crate::source_names::SourceNames;
 use crate::transfer::destination::named_file;
 use crate::transfer::{Transfer, blocking};
 use crate::walk::{self, Entered, Visitor};
@@ -92,7 +95,8 @@ async fn put(
     let directory = find_directory(run.client(), destination, into).await?;
     let files = Vec::new();
     let trees = Vec::new();
-    let mut plan = PutPlan { uploader, destination, directory, into, recursive, files, trees };
+    let names = SourceNames::default();
+    let mut plan = PutPlan { uploader, destination, directory, into, recursive, names, files, trees };
     for source in sources {
         run.is_refused(match source {
             Input::Path(path) => plan.add(&path).await,
@@ -105,7 +109,9 @@ async fn put(
     }
     let _scan = scan_sizes(progress, plan.trees.iter().map(|node| node.local.clone()).collect());
     run.is_refused(plan.put_files().await)?;
-    walk::visit(uploader.clone(), plan.trees, run).await
+    let upload = Arc::new(TreeUpload { uploader: uploader.clone(), moves: LocalMoveCheck::new() });
+    walk::visit(upload.clone(), plan.trees, run).await?;
+    upload.moves.finish().await?.report(run, OnUnexplained::Warn)
 }
 
 /// The sources, sorted into files and trees.
@@ -117,11 +123,12 @@ struct PutPlan<'a> {
     /// Whether directories are copied into the destination under their own names.
     into: bool,
     recursive: bool,
+    names: SourceNames,
     files: Vec<LocalFile>,
     trees: Vec<PutDirectory>,
 }
 
-pub(crate) struct PutDirectory {
+struct PutDirectory {
     local: PathBuf,
     metadata: Metadata,
     xattrs: Xattrs,
@@ -166,6 +173,7 @@ impl PutPlan<'_> {
         transfer.note_not_kept(source.display(), not_kept(&metadata, all));
         if !metadata.is_dir() {
             let name = own_name(source)?;
+            self.names.claim(&name, source.display())?;
             transfer.progress.expect_bytes(metadata.len());
             self.files.push(LocalFile { path: source.to_owned(), name, metadata, xattrs });
             return Ok(());
@@ -272,7 +280,13 @@ fn scan_sizes(progress: &Progress, trees: Vec<PathBuf>) -> Arc<Progress> {
     scan
 }
 
-impl Visitor for Uploader {
+/// Copies local trees, and records what it has listed.
+struct TreeUpload {
+    uploader: Arc<Uploader>,
+    moves: LocalMoveCheck,
+}
+
+impl Visitor for TreeUpload {
     type Node = PutDirectory;
 
     async fn enter(&self, node: &mut PutDirectory, entered: &mut Entered<PutDirectory>) -> Result {
@@ -286,16 +300,18 @@ impl Visitor for Uploader {
         };
         node.made = Some(directory.inode());
         let short = ShortPath::to(&node.local).about(node.local.display())?;
+        self.moves.note_directory(&node.local);
         let mut entries = None;
         loop {
             let local = short.path().to_owned();
             let page = blocking(move || read_some(&local, entries)).await?;
             let LocalPage { found, unreadable, not_kept, rest } = page.about(node.local.display())?;
+            self.moves.note_entries(found.iter());
             for error in unreadable {
-                entered.broken |= self.transfer.run.is_refused(Err(error))?;
+                entered.broken |= self.uploader.transfer.run.is_refused(Err(error))?;
             }
             for (path, lacks) in not_kept {
-                self.transfer.note_not_kept(path, lacks);
+                self.uploader.transfer.note_not_kept(path, lacks);
             }
             let (below, files): (Vec<_>, Vec<_>) = found.into_iter().partition(|file| file.metadata.is_dir());
             entered.children.extend(below.into_iter().map(|found| PutDirectory {
@@ -321,6 +337,6 @@ impl Visitor for Uploader {
         let Some(made) = node.made.filter(|_| !node.is_destination) else { return Ok(()) };
         let Ok(modified) = node.metadata.modified() else { return Ok(()) };
         let changes = AttributeChanges { mtime: Some(file_time(modified)), ..AttributeChanges::default() };
-        self.transfer.client().set_attributes_inode(made, changes).await.about(&node.path)
+        self.uploader.transfer.client().set_attributes_inode(made, changes).await.about(&node.path)
     }
 }

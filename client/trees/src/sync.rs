@@ -10,6 +10,7 @@ mod delete;
 pub(crate) mod earlier;
 pub(crate) mod ends;
 mod lookalike;
+mod moves;
 pub(crate) mod options;
 pub(crate) mod patterns;
 mod repair;
@@ -27,7 +28,7 @@ use parking_lot::Mutex;
 
 use self::ends::WriteEnd;
 use crate::local::write::is_root;
-use crate::missed_moves::{MoveCheck, OnUnexplained};
+use crate::missed_moves::OnUnexplained;
 use crate::run::OperationRun;
 use crate::transfer::Transfer;
 use crate::xattrs::MirroredXattrs;
@@ -37,6 +38,7 @@ use crate::{
 use copier::Copier;
 use earlier::PreviousSync;
 use ends::{Location, ReadEnd};
+use moves::SourceMoveCheck;
 use options::SyncOptions;
 use patterns::prefixes::TopPrefixes;
 use visit::{SyncDirectory, SyncTree};
@@ -201,7 +203,7 @@ async fn sync(
         copier,
         device,
         local_destination: if let Location::Local(path) = destination { Some(path) } else { None },
-        moves: MoveCheck::new(&view).filter(|_| matches!(source, Location::Cluster(_)) && !options.dry_run),
+        moves: SourceMoveCheck::new(&view, &root.from).filter(|_| !options.dry_run),
         is_rollback,
         earlier: remote.and_then(|remote| remote.earlier),
         summary: Mutex::new(Synced { has_started: true, ..Synced::default() }),
@@ -335,7 +337,7 @@ async fn copy(syncer: &Arc<SyncTree>, root: &SyncDirectory) -> Result {
 /// Repeats the walk if it has missed entries because they were moved. Their old names would otherwise be
 /// removed from the destination, and their new names would not be copied.
 async fn catch_up(syncer: &Arc<SyncTree>, root: &SyncDirectory) -> Result {
-    let (Some(moves), ReadEnd::Cluster(_, top)) = (&syncer.moves, &root.from) else { return Ok(()) };
+    let Some(moves) = &syncer.moves else { return Ok(()) };
     let run = &syncer.copier.transfer.run;
     let mut missed = moves.finish(run).await?;
     for _ in 0..CATCH_UP_WALKS_MAX {
@@ -349,7 +351,7 @@ async fn catch_up(syncer: &Arc<SyncTree>, root: &SyncDirectory) -> Result {
     // Removing an old name could destroy the only copy of an entry that may have been moved.
     let will_remove = !syncer.has_removed.load(Relaxed) && !syncer.removals.lock().is_empty();
     let unexplained = if will_remove { OnUnexplained::Fail } else { OnUnexplained::Warn };
-    missed.report(run, top.to_string().trim_end_matches('/'), unexplained)
+    missed.report(run, unexplained)
 }
 
 async fn visit_again(syncer: &Arc<SyncTree>, root: SyncDirectory) -> Result {

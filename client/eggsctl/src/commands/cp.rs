@@ -1,11 +1,11 @@
 //! `cp`: copies within the cluster.
 
 use clap::Args;
-use eggs_trees::{ClusterPath, CopyOptions, Failed, Trees, glob};
+use eggs_trees::{ClusterPath, CopyOptions, Failed, SourceNames, Trees, glob};
 
 use crate::args::AtArg;
 use crate::context::CommandContext;
-use crate::destination::{inside, into_directory, split};
+use crate::destination::{claim_name, inside, into_directory, split};
 use crate::failure::Outcome;
 use crate::printer::Printer;
 use crate::{copies, progress};
@@ -65,7 +65,11 @@ impl CpArgs {
         let (progress, _shown) = progress::start();
         let printer = Printer::new(&context.out, if needs_flag { " with -T" } else { "" }, |_, _| Ok(()));
         let trees = Trees::new(view.client()).observer(printer).progress(&progress);
+        let mut names = SourceNames::default();
         for source in &sources {
+            if context.out.note(claim_name(&mut names, &view, source).await)?.is_none() {
+                continue;
+            }
             let to = if into { inside(source, destination)? } else { destination.clone() };
             let result = trees.copy(source, &to, &options).await;
             copies::print_remarks(&context.out, result.as_ref().unwrap_or_else(Failed::summary));

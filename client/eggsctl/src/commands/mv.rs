@@ -5,10 +5,10 @@ use eggs_client::{Client, Refusal, Replace};
 use eggs_proto::Time;
 
 use crate::context::{CommandContext, failure};
-use crate::destination::{inside, into_directory, split};
+use crate::destination::{claim_name, inside, into_directory, split};
 use crate::exposure;
 use crate::failure::{CommandFailure, Outcome};
-use eggs_trees::{About, ClusterPath, Trees, glob};
+use eggs_trees::{About, ClusterPath, SourceNames, Trees, glob};
 
 /// Move or rename files, links and directories
 ///
@@ -46,7 +46,11 @@ impl MvArgs {
         let into = into_directory(client, sources.len(), destination, self.no_target_directory).await?;
         let replace = if self.no_clobber { Replace::Refuse } else { Replace::File };
         let mut noted = None;
+        let mut names = SourceNames::default();
         for source in &sources {
+            if context.out.note(claim_name(&mut names, &client.at(Time::ZERO), source).await)?.is_none() {
+                continue;
+            }
             // Print the notes about files that now fall under an `expire` policy or a share link only once
             // per source directory, since all its files would get the same notes.
             let is_new = noted != Some(source.parent()) || is_directory_itself(client, source).await;

@@ -26,6 +26,16 @@ pub(super) enum MergeItem {
     File(InodeId, Box<Metadata>),
 }
 
+impl MergeItem {
+    /// Returns the target inode of an entry in the cluster.
+    pub fn target(&self) -> Option<InodeId> {
+        match self {
+            MergeItem::Object(_) => None,
+            MergeItem::File(target, _) => Some(*target),
+        }
+    }
+}
+
 /// A name, and what the source and the destination have under it.
 pub(super) type Pair = (Bytes, Option<MergeItem>, Option<MergeItem>);
 

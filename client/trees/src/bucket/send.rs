@@ -1,6 +1,7 @@
 //! Syncs a cluster directory to a bucket. The bucket's current contents are taken from its listing, or from
 //! an earlier view of the directory.
 
+mod hidden;
 mod markers;
 
 use std::collections::HashSet;
@@ -13,11 +14,13 @@ use eggs_cloud::Upload;
 use eggs_proto::InodeId;
 use parking_lot::Mutex;
 
+use self::hidden::{DeferredUpload, HiddenObjectChecks};
 use super::attributes::EXPORT;
 use super::left_out::{EntryPresence, LeftOutReason, LeftOutTally};
 use super::merge::{self, MergeItem, MergeSide, Pair};
 use super::to_object::NewObject;
 use super::{BucketSyncJob, compare, folder_blobs, links};
+use crate::missed_moves::{MoveCheck, OnUnexplained};
 use crate::walk::{self, Entered, Visitor};
 use crate::{About, ClusterPath, Error, Event, NotKept, Result, SyncChange, TreePath, placeholders};
 
@@ -31,6 +34,9 @@ struct Sender {
     has_entries: AtomicBool,
     /// Keys that a sync removes after everything was copied.
     removals: Mutex<Vec<String>>,
+    /// Set if entries of the source can be moved during the walk.
+    moves: Option<MoveCheck>,
+    hidden: HiddenObjectChecks,
 }
 
 struct BucketSendNode {
@@ -64,12 +70,14 @@ pub(super) async fn run(
     let export = export.map(|id| id.to_string());
     let send = Arc::new(Sender {
         job: job.clone(),
+        moves: MoveCheck::new(&view).filter(|_| !job.options.dry_run),
         view,
         earlier,
         export,
         left_out,
         has_entries: AtomicBool::new(false),
         removals: Mutex::default(),
+        hidden: HiddenObjectChecks::default(),
     });
     let root = BucketSendNode {
         now: Some(directory),
@@ -78,12 +86,17 @@ pub(super) async fn run(
         path: path.clone(),
         below: TreePath::from(&ClusterPath::root()),
     };
-    let copied = walk::visit(send.clone(), vec![root], &job.run).await;
+    let copied = async {
+        walk::visit(send.clone(), vec![root], &job.run).await?;
+        send.report_missed_moves().await
+    };
+    let copied = Box::pin(copied).await;
     let removals = std::mem::take(&mut *send.removals.lock());
     job.may_remove(copied, !removals.is_empty(), send.has_entries.load(Relaxed))?;
     // A grant may have been revoked during the walk.
     check_whole(job, &send.view, directory, &path).await?;
-    job.run.each(removals, |key| send.remove(key)).await.map(drop)
+    job.run.each(removals, |key| send.remove(key)).await?;
+    Box::pin(send.check_hidden_objects()).await
 }
 
 /// Refuses a deleting sync unless the user can read the whole directory. A directory above the user's grants
@@ -134,8 +147,15 @@ impl Visitor for Sender {
         while let pairs = merge::next_pairs(job, &mut now, &mut known).await?
             && !pairs.is_empty()
         {
+            if let Some(moves) = &self.moves {
+                moves.note_entries(pairs.iter().filter_map(|(_, item, _)| item.as_ref()?.target()));
+            }
             entered.broken |=
-                job.progress.copying(job.run.each(pairs, |pair| self.file(node, pair, &now))).await?;
+                job.progress.copying(job.run.each(pairs, |pair| self.file(node, pair, &now, &known))).await?;
+        }
+        if let (Some(moves), Some(directory)) = (&self.moves, node.now) {
+            moves.note_directory(directory, &node.path);
+            moves.note_entries(now.directories.values().copied());
         }
         let may_remove = job.options.delete && !now.is_broken;
         entered.broken |= now.is_broken || known.is_broken;
@@ -176,6 +196,16 @@ fn is_link(item: &MergeItem) -> bool {
 }
 
 impl Sender {
+    /// Fails if the walk has missed an entry because it was moved. Removing the object under its old name
+    /// would leave the bucket without the file.
+    async fn report_missed_moves(&self) -> Result {
+        let Some(moves) = &self.moves else { return Ok(()) };
+        let missed = moves.finish(&self.job.run).await?;
+        let unexplained =
+            if self.removals.lock().is_empty() { OnUnexplained::Warn } else { OnUnexplained::Fail };
+        missed.report(&self.job.run, unexplained)
+    }
+
     /// Returns the names in a large directory that an export must compare, or `None` to compare all. A sync
     /// always compares all names, because it must detect an empty source.
     async fn changed_names(
@@ -219,7 +249,13 @@ impl Sender {
         self.job.run.report(Event::Skipped(&Error::refused(node.path.join(name), why)))
     }
 
-    async fn file(&self, node: &BucketSendNode, (name, now, known): Pair, source: &MergeSide) -> Result {
+    async fn file(
+        &self,
+        node: &BucketSendNode,
+        (name, now, known): Pair,
+        source: &MergeSide,
+        destination: &MergeSide,
+    ) -> Result {
         let job = &self.job;
         self.has_entries.fetch_or(now.is_some(), Relaxed);
         if job.options.leaves_out(&node.below, &name, false) {
@@ -277,7 +313,18 @@ impl Sender {
         }
         job.progress.expect_bytes(file.size);
         if !job.is_planned(if known.is_some() { SyncChange::Update } else { SyncChange::Add }, &key)? {
-            self.upload(target, &key, &node.path.join(&name)).await?;
+            let path = node.path.join(&name);
+            if known.is_none() {
+                self.hidden.note_new_object(&key);
+            }
+            if known.is_none()
+                && destination.objects_hide_directories
+                && destination.directories.contains_key(&name)
+            {
+                self.hidden.defer(DeferredUpload { inode: target, size: file.size, key, path });
+                return Ok(());
+            }
+            self.upload(target, &key, &path).await?;
         }
         if file.links() > 1 && self.export.is_none() {
             job.report_not_kept(&node.path.join(&name), NotKept { hard_links: 1, ..NotKept::default() });

@@ -32,7 +32,7 @@ pub(crate) trait SourceEntry {
     fn is_directory(&self) -> bool;
 }
 
-/// What a copy may do to its destination.
+/// The changes that a copy may make to its destination.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WriteMode {
     Replace,

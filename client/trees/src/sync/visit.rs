@@ -15,10 +15,10 @@ use super::copier::Copier;
 use super::earlier::{KnownDirectoryChanges, PreviousSync};
 use super::ends::{ReadEnd, SyncItem, SyncItemOrigin, WriteEnd};
 use super::lookalike;
+use super::moves::SourceMoveCheck;
 use super::options::SyncOptions;
 use super::{repair, rollback};
 use crate::local::partial::is_partial;
-use crate::missed_moves::MoveCheck;
 use crate::transfer::Transfer;
 use crate::walk::{Entered, Visitor};
 use crate::{About, Event, Result, SyncChange, Synced, TreePath, local, placeholders};
@@ -30,8 +30,8 @@ pub(crate) struct SyncTree {
     pub(crate) device: Option<u64>,
     /// The top of the destination, if it is local.
     pub(crate) local_destination: Option<PathBuf>,
-    /// Set if entries of the source can be moved during the walk, and history can reveal that.
-    pub(crate) moves: Option<MoveCheck>,
+    /// Set if entries of the source can be moved during the walk.
+    pub(crate) moves: Option<SourceMoveCheck>,
     /// Whether the source is the destination's own history.
     pub(crate) is_rollback: bool,
     /// The earlier sync, which lets the walk skip unchanged directories.
@@ -376,8 +376,8 @@ impl SyncTree {
         comparison: &mut DirectoryComparison,
         entered: &mut Entered<SyncDirectory>,
     ) -> Result {
-        if let (Some(moves), ReadEnd::Cluster(directory, _)) = (&self.moves, &node.from) {
-            moves.note_directory(*directory, &node.path);
+        if let Some(moves) = &self.moves {
+            moves.note_directory(&node.from);
         }
         let mut local_names = self.local_names(node);
         let mut source = self.copier.read_source(&node.from);
@@ -388,7 +388,7 @@ impl SyncTree {
             }
             self.has_entries.fetch_or(!page.items.is_empty(), Relaxed);
             if let Some(moves) = &self.moves {
-                moves.note_entries(page.items.iter().filter_map(SyncItem::inode));
+                moves.note_entries(&page.items);
             }
             let mut items = Vec::new();
             for item in page.items {

@@ -1,13 +1,14 @@
 //! Tests for entries that are removed or moved after their parent was listed, but before they are read.
 
 use std::fs;
+use std::path::Path;
 use std::sync::Once;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use eggs_client::{Client, CreateOptions, NewAttributes, Refusal, Replace};
 use eggs_proto::Time;
 use eggs_trees::{
-    CopyOptions, Error, Event, FindOptions, Location, PurgeOptions, SyncOptions, Trees, VerifyOptions,
+    CopyOptions, Error, Event, FindOptions, Input, Location, PurgeOptions, SyncOptions, Trees, VerifyOptions,
 };
 use tokio::runtime::Handle;
 use tokio::task::block_in_place;
@@ -152,6 +153,20 @@ async fn copies_notice_files_that_move_during_the_walk() {
     let failed = trees.copy(&path("/d"), &path("/copy"), &recursive).await.unwrap_err();
     assert_eq!(failed.error().subject(), "/d/c");
 
+    // A move is also noticed if the file is then saved under its new name.
+    world.files(&["/d/sub/edited"]).await;
+    let trees = changing(&world, |client| async move {
+        client.rename("/d/sub/edited", "/d/edited", Replace::Refuse).await.unwrap();
+        client.make("/d/edited").replace(Replace::File).file("new contents").await.unwrap();
+    });
+    trees.sync(&source, &destination, &delete).await.unwrap();
+    assert_eq!(fs::read(local.join("edited")).unwrap(), b"new contents");
+
+    // A placeholder that is named as a source does not become an empty copy.
+    world.trees.get(&[path("/d/new")], &local.join("edited"), &recursive).await.unwrap_err();
+    assert_eq!(fs::read(local.join("edited")).unwrap(), b"new contents");
+    world.trees.copy(&path("/d/new"), &path("/empty"), &recursive).await.unwrap_err();
+
     // A move is also noticed if its history is gone.
     world.files(&["/d/sub/forgotten"]).await;
     world.trees.sync(&source, &destination, &delete).await.unwrap();
@@ -166,6 +181,51 @@ async fn copies_notice_files_that_move_during_the_walk() {
     for (from, to) in [("/outside/arriving", "/d/arriving"), ("/d/sub/leaving", "/outside/leaving")] {
         moving(&world, from, to).get(&[path("/d")], &local, &recursive).await.unwrap();
     }
+    world.stop().await;
+}
+
+/// Returns a `Trees` that moves a local file when `top` has been listed, and its subdirectories have not.
+fn moving_local(world: &World, top: &Path, from: &str, to: &str) -> Trees {
+    // A time that the cluster cannot store causes an event during the listing.
+    let year_2300 = UNIX_EPOCH + Duration::from_secs(10_413_792_000);
+    fs::File::create(top.join("future")).unwrap().set_modified(year_2300).unwrap();
+    let from = top.join(from);
+    let to = top.join(to);
+    Trees::new(&world.client).observer(move |event: Event<'_>| {
+        if matches!(event, Event::NotKept { .. }) && from.exists() {
+            fs::create_dir_all(to.parent().unwrap()).unwrap();
+            fs::rename(&from, &to).unwrap();
+        }
+    })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn copies_notice_local_files_that_move_during_the_walk() {
+    let world = World::start().await;
+    let local = world.folder.path().join("source");
+    fs::create_dir_all(local.join("sub")).unwrap();
+    for name in ["a", "b", "c", "leaving"] {
+        fs::write(local.join("sub").join(name), name).unwrap();
+    }
+    let source = Location::Local(local.clone());
+    let destination = Location::Cluster(path("/d"));
+    let delete = SyncOptions::new().delete(true);
+    world.trees.sync(&source, &destination, &delete).await.unwrap();
+
+    for (from, to) in [("sub/a", "a"), ("sub/b", "new/b")] {
+        moving_local(&world, &local, from, to).sync(&source, &destination, &delete).await.unwrap();
+        assert!(world.exists(&format!("/d/{to}")).await, "{to}");
+        assert!(!world.exists(&format!("/d/{from}")).await, "{from}");
+    }
+
+    let recursive = CopyOptions::new().recursive(true);
+    let inputs = || vec![Input::Path(local.clone())];
+    let trees = moving_local(&world, &local, "sub/c", "c");
+    let failed = trees.put(inputs(), &path("/put"), &recursive).await.unwrap_err();
+    assert_eq!(failed.error().subject(), local.join("c").display().to_string());
+    // A file that leaves the tree counts as removed.
+    let trees = moving_local(&world, &local, "sub/leaving", "../leaving");
+    trees.put(inputs(), &path("/put"), &recursive).await.unwrap();
     world.stop().await;
 }
 

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::path::Path;
 
 use eggs_client::CreateOptions;
 use eggs_proto::properties::TAGS;
@@ -146,6 +147,31 @@ fn sync_of_unfinished_files_does_not_create_or_modify_objects() {
 }
 
 #[test]
+fn sync_does_not_remove_the_object_of_a_file_that_moves_during_the_walk() {
+    let cloud = Cloud::start(Software::Garage);
+    let (up, ctl) = cloud.up_with(&[], &[]);
+    write(&cloud.path("tree/sub/moving"), "contents");
+    ctl.ok("sync tree eggs:/a");
+    let sync = format!("sync --delete eggs:/a {}", cloud.server.url("p"));
+    ctl.ok(&sync);
+    // The new file is sent after `/a` has been listed, and before its subdirectories are.
+    ctl.run_with(["put", "-", "/a/new"], b"new").ok();
+    let mut mover = Some(ctl.clone());
+    cloud.proxy.set_rule(move |asked| {
+        if let Some(ctl) = mover.take_if(|_| asked.method == "PUT" && asked.target.contains("/p/new")) {
+            ctl.ok("mv /a/sub/moving /a/moved");
+        }
+        Fault::None
+    });
+    let failed = ctl.run(sync.split(' ')).code(1);
+    assert!(failed.stderr.contains("/a/moved: not copied: it was moved"), "{}", failed.stderr);
+    assert_eq!(cloud.keys("p"), ["new", "sub/moving"]);
+    ctl.ok(&sync);
+    assert_eq!(cloud.keys("p"), ["moved", "new"]);
+    up.stop();
+}
+
+#[test]
 fn keys_that_are_not_paths_are_reported_and_the_rest_is_copied() {
     let cloud = Cloud::start(Software::Garage);
     let (up, ctl) = cloud.up_with(&[], &[]);
@@ -223,6 +249,46 @@ fn import_from_minio_notices_changed_tags_and_hidden_folders() {
     }
     let said = ctl.run(import.split(' ')).code(1).stderr;
     assert!(said.contains("s3://eggs/p/both/: skipped: MinIO does not list"), "{said}");
+    up.stop();
+}
+
+#[test]
+fn sync_to_minio_hides_no_object_when_a_name_changes_its_kind() {
+    let cloud = Cloud::start(Software::Minio);
+    let (up, ctl) = cloud.up_with(&[], &[]);
+    let replace = |old: &str, new: &str| {
+        ctl.ok(&format!("rm -r /a/{old}"));
+        ctl.ok(&format!("mkdir -p {}", Path::new("/a").join(new).parent().unwrap().display()));
+        ctl.run_with(["put", "-", &format!("/a/{new}")], b"new").ok();
+    };
+    write(&cloud.path("tree/file"), "old");
+    write(&cloud.path("tree/folder/old"), "old");
+    ctl.ok("sync tree eggs:/a");
+    ctl.ok("sync eggs:/a s3://eggs/p");
+    replace("file", "file/new");
+    replace("folder", "folder");
+    let said = ctl.run(["sync", "eggs:/a", "s3://eggs/p"]).code(1).stderr;
+    assert!(
+        said.contains("p/file/: MinIO does not list") && said.contains("/a/folder: not copied"),
+        "{said}"
+    );
+    ctl.ok("sync --delete eggs:/a s3://eggs/p");
+    assert_eq!(cloud.keys("p"), ["file/new", "folder"]);
+    // No object was left hidden behind `folder`.
+    ctl.ok("rm /a/folder");
+    ctl.ok("sync --delete eggs:/a s3://eggs/p");
+    assert_eq!(cloud.keys("p"), ["file/new"]);
+
+    put(
+        &cloud,
+        "?versioning=",
+        "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>",
+    );
+    ctl.run_with(["put", "-", "/a/versioned"], b"old").ok();
+    ctl.ok("sync eggs:/a s3://eggs/p");
+    replace("versioned", "versioned/new");
+    let said = ctl.run(["sync", "--delete", "eggs:/a", "s3://eggs/p"]).code(1).stderr;
+    assert!(said.contains("p/versioned/: MinIO does not list"), "{said}");
     up.stop();
 }
 
