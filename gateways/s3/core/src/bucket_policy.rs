@@ -5,10 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use serde_json::{Map, Value, json};
 
 use crate::Refusal;
 use crate::key;
+use crate::record::{self, Xattrs};
 use crate::refusal::{Result, refuse};
 
 /// Maximum size of a policy, as in S3.
@@ -16,7 +18,13 @@ const POLICY_BYTES_MAX: usize = 20 << 10;
 const ARN: &str = "arn:aws:s3:::";
 const SUPPORTED: &str = "only public-read policies are supported: they allow the principal * the actions s3:GetObject on \
     BUCKET/* or BUCKET/DIRECTORY/*, and optionally s3:ListBucket and s3:GetBucketLocation, as `mc anonymous set download` \
-    does. For other rights, use `eggsctl grant USER DIR ROLE`, with the user anonymous for public access";
+    does";
+/// The actions on objects that a grant for writing adds.
+const WRITES: [&str; 4] =
+    ["s3:AbortMultipartUpload", "s3:DeleteObject", "s3:ListMultipartUploadParts", "s3:PutObject"];
+/// The extended attribute of a bucket's directory that lists the public prefixes that were typed with a star,
+/// as JSON. The attribute gives no access. `mc` can revoke a prefix only if it reads back the same spelling.
+pub const STARRED: &str = "eggs.s3.starred";
 
 /// The rights of unsigned requests in a directory. Each variant includes the ones before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -24,26 +32,37 @@ pub enum PublicAccess {
     /// Objects can be read by their keys, but not listed.
     Get,
     List,
-    /// Only `eggsctl grant` can give this right.
+    /// Only `eggsctl grant` can give this right. A policy can keep or revoke it.
     Write,
 }
 
-/// The public directories of a bucket, by their prefixes. A prefix is empty or ends with a slash.
+/// The public directories of a bucket, by their prefixes. A prefix is empty or ends with a slash. With
+/// [`PublicAccess::Get`], a star may follow, as in `mc anonymous set download 'BUCKET/DIR/*'`.
 pub type PublicPrefixes = BTreeMap<String, PublicAccess>;
 
-/// The prefixes that the statements of a policy allow reading and listing.
+/// The prefixes that the statements of a policy allow reading, listing and writing.
 #[derive(Default)]
 struct Allowed {
     read: BTreeSet<String>,
     listed: BTreeSet<String>,
+    /// The allowed [`WRITES`] for each prefix.
+    written: BTreeMap<String, BTreeSet<&'static str>>,
+    lists_uploads: bool,
 }
 
 fn unsupported(what: impl std::fmt::Display) -> Refusal {
     Refusal { code: "NotImplemented", message: format!("{what}; {SUPPORTED}") }
 }
 
-/// Returns the grants that a policy for this bucket stands for.
-pub fn parse(policy: &str, bucket: &str) -> Result<PublicPrefixes> {
+fn public_writes() -> Refusal {
+    unsupported(
+        "a policy cannot allow writing, but `eggsctl grant anonymous DIR writer` lets everyone read, list, write and delete in a directory",
+    )
+}
+
+/// Returns the grants that a policy for this bucket stands for. The policy may allow writing only where the
+/// `existing` grants do, because `mc` sends back the parts of a policy that it does not change.
+pub fn parse(policy: &str, bucket: &str, existing: &PublicPrefixes) -> Result<PublicPrefixes> {
     if policy.len() > POLICY_BYTES_MAX {
         refuse!(MalformedPolicy, "a policy may have at most {POLICY_BYTES_MAX} bytes");
     }
@@ -61,7 +80,7 @@ pub fn parse(policy: &str, bucket: &str) -> Result<PublicPrefixes> {
         };
         allowed.add(statement, bucket)?;
     }
-    allowed.into_grants()
+    allowed.into_grants(existing)
 }
 
 fn check_elements(object: &Map<String, Value>, known: &[&str]) -> Result<()> {
@@ -95,7 +114,7 @@ fn directory(prefix: &str) -> Result<String> {
     }
     if !key::split(prefix)?.1.is_empty() {
         return Err(unsupported(format_args!(
-            "the prefix {prefix:?} is not a directory: end it with a slash"
+            "the prefix {prefix:?} does not end with a slash, but only whole directories can be public: add the slash for a directory, or share a single object with a presigned URL"
         )));
     }
     Ok(prefix.to_owned())
@@ -105,13 +124,15 @@ fn directory(prefix: &str) -> Result<String> {
 fn listed_prefixes(condition: Option<&Value>) -> Result<Vec<String>> {
     let Some(condition) = condition else { return Ok(vec![String::new()]) };
     if let Some(prefixes) = only(condition, "StringEquals").and_then(|test| only(test, "s3:prefix")) {
-        return strings(Some(prefixes), "s3:prefix")?.into_iter().map(directory).collect();
+        // This comparison takes a star literally, so such a prefix does not allow listing its directory.
+        let prefixes = strings(Some(prefixes), "s3:prefix")?.into_iter();
+        return prefixes.filter(|prefix| !prefix.ends_with('*')).map(directory).collect();
     }
     if let Some(patterns) = only(condition, "StringLike").and_then(|test| only(test, "s3:prefix")) {
         let patterns = strings(Some(patterns), "s3:prefix")?.into_iter();
-        return patterns.map(|pattern| directory(pattern.strip_suffix('*').unwrap_or(pattern))).collect();
+        return patterns.map(|pattern| directory(pattern.trim_end_matches('*'))).collect();
     }
-    Err(unsupported("the policy has a condition on something other than s3:prefix"))
+    Err(unsupported("the policy has a condition other than StringEquals or StringLike on s3:prefix"))
 }
 
 impl Allowed {
@@ -123,7 +144,9 @@ impl Allowed {
         let principal =
             statement.get("Principal").map(|principal| only(principal, "AWS").unwrap_or(principal));
         if !principal.is_some_and(|principal| one_or_many(principal) == ["*"]) {
-            return Err(unsupported("a statement has a principal other than *"));
+            return Err(unsupported(
+                "a statement has a principal other than *: give a user rights with `eggsctl grant USER DIR ROLE`",
+            ));
         }
         let condition = statement.get("Condition").filter(|condition| **condition != json!({}));
         let (has_bucket, prefixes) = resources(statement, bucket)?;
@@ -137,28 +160,44 @@ impl Allowed {
                 "s3:getobject" => self.read.extend(prefixes.iter().cloned()),
                 // AWS's example includes old versions, but they stay private (S3-8).
                 "s3:listbucket" | "s3:getbucketlocation" | "s3:getobjectversion" => {}
-                _ => return Err(unsupported(format_args!("the policy has the action {action}"))),
+                "s3:listbucketmultipartuploads" => self.lists_uploads = true,
+                _ => {
+                    let Some(write) = WRITES.into_iter().find(|write| write.eq_ignore_ascii_case(action))
+                    else {
+                        return Err(unsupported(format_args!("the policy has the action {action}")));
+                    };
+                    for prefix in &prefixes {
+                        self.written.entry(prefix.clone()).or_default().insert(write);
+                    }
+                }
             }
         }
         Ok(())
     }
 
-    fn into_grants(self) -> Result<PublicPrefixes> {
+    fn into_grants(self, existing: &PublicPrefixes) -> Result<PublicPrefixes> {
         let covers = |prefixes: &BTreeSet<String>, prefix: &str| {
-            prefixes.iter().any(|above| prefix.starts_with(above))
+            prefixes.iter().any(|above| prefix.starts_with(above.trim_end_matches('*')))
         };
+        let keeps_grant = |(prefix, actions): (&String, &BTreeSet<&str>)| {
+            existing.get(prefix) == Some(&PublicAccess::Write)
+                && actions.len() == WRITES.len()
+                && covers(&self.listed, prefix)
+        };
+        if !self.written.iter().all(keeps_grant) || (self.lists_uploads && self.written.is_empty()) {
+            return Err(public_writes());
+        }
         // A grant that allows listing a directory also allows reading its objects.
         if let Some(prefix) = self.listed.iter().find(|prefix| !covers(&self.read, prefix)) {
             return Err(unsupported(format_args!(
                 "the policy allows listing the prefix {prefix:?}, but not reading all its objects"
             )));
         }
-        let unlisted = self.read.iter().filter(|prefix| !covers(&self.listed, prefix));
-        let unlisted = unlisted.map(|prefix| (prefix.clone(), PublicAccess::Get));
-        let mut grants = unlisted.collect::<PublicPrefixes>();
         // Keep a directory that a wider one already covers, so that `mc` can later revoke either of the two.
-        let listed = self.listed.iter().chain(self.read.iter().filter(|prefix| covers(&self.listed, prefix)));
-        grants.extend(listed.map(|prefix| (prefix.clone(), PublicAccess::List)));
+        let mut grants = PublicPrefixes::new();
+        grants.extend(self.read.into_iter().map(|prefix| (prefix, PublicAccess::Get)));
+        grants.extend(self.listed.into_iter().map(|prefix| (prefix, PublicAccess::List)));
+        grants.extend(self.written.into_keys().map(|prefix| (prefix, PublicAccess::Write)));
         Ok(grants)
     }
 }
@@ -168,63 +207,79 @@ fn resources(statement: &Map<String, Value>, bucket: &str) -> Result<(bool, Vec<
     let mut has_bucket = false;
     let mut prefixes = Vec::new();
     for resource in strings(statement.get("Resource"), "Resource")? {
-        let rest = resource.strip_prefix(ARN).and_then(|path| path.strip_prefix(bucket));
-        let Some(rest) = rest.filter(|rest| rest.is_empty() || rest.starts_with('/')) else {
-            refuse!(MalformedPolicy, "the resource {resource:?} is not in this bucket; {SUPPORTED}");
-        };
-        match rest.strip_prefix('/').map(|pattern| pattern.strip_suffix('*')) {
-            None => has_bucket = true,
-            Some(Some(prefix)) => prefixes.push(directory(prefix)?),
-            Some(None) => {
-                return Err(unsupported(format_args!("the resource {resource:?} does not end with /*")));
-            }
+        let path = resource.strip_prefix(ARN).unwrap_or_default();
+        let (name, objects) = path.split_once('/').map_or((path, None), |(name, rest)| (name, Some(rest)));
+        // A star in the bucket's name also matches keys, but a policy never applies to other buckets.
+        let has_star = name.strip_suffix('*').is_some_and(|start| bucket.starts_with(start));
+        if name != bucket && !has_star {
+            refuse!(
+                MalformedPolicy,
+                "the resource {resource:?} is not {ARN}{bucket} or an object in it; {SUPPORTED}"
+            );
         }
+        let Some(objects) = objects else {
+            has_bucket = true;
+            prefixes.extend(has_star.then(String::new));
+            continue;
+        };
+        if !objects.ends_with('*') {
+            return Err(unsupported(format_args!("the resource {resource:?} does not end with /*")));
+        }
+        let prefix = directory(objects.trim_end_matches('*'))?;
+        prefixes.push(if objects.ends_with("**") { prefix + "*" } else { prefix });
     }
     Ok((has_bucket, prefixes))
 }
 
+/// Returns the prefixes in the attribute [`STARRED`].
+pub fn starred(xattrs: &Xattrs) -> BTreeSet<String> {
+    record::find(xattrs, STARRED).and_then(|json| serde_json::from_slice(json).ok()).unwrap_or_default()
+}
+
+/// Returns the attribute that stores these prefixes.
+pub fn starred_xattr(prefixes: &BTreeSet<String>) -> (Bytes, Bytes) {
+    (STARRED.into(), json!(prefixes).to_string().into())
+}
+
 /// Returns the policy that describes these grants, in the form that `mc anonymous` writes and recognizes.
 pub fn format(grants: &PublicPrefixes, bucket: &str) -> String {
-    let allow = |actions: &[&str], resource: String| json!({ "Effect": "Allow", "Principal": { "AWS": ["*"] }, "Action": actions, "Resource": [resource] });
-    let whole = format!("{ARN}{bucket}");
-    let mut of_bucket = vec!["s3:GetBucketLocation"];
-    if grants.get("").is_some_and(|access| *access >= PublicAccess::List) {
-        of_bucket.push("s3:ListBucket");
-    }
-    if grants.values().any(|access| *access == PublicAccess::Write) {
-        of_bucket.push("s3:ListBucketMultipartUploads");
-    }
-    let mut statements = Vec::new();
-    if grants.values().any(|access| *access >= PublicAccess::List) {
-        statements.push(allow(&of_bucket, whole.clone()));
-    }
+    let allow = |actions: &[&str], resources: &[String]| json!({ "Effect": "Allow", "Principal": { "AWS": ["*"] }, "Action": actions, "Resource": resources });
+    let whole = [format!("{ARN}{bucket}")];
+    let objects = |least: PublicAccess| {
+        let prefixes = grants.iter().filter(|(_, access)| **access >= least);
+        prefixes.map(|(prefix, _)| format!("{ARN}{bucket}/{prefix}*")).collect::<Vec<_>>()
+    };
     let listed =
-        grants.iter().filter(|(prefix, access)| !prefix.is_empty() && **access >= PublicAccess::List);
-    let listed = listed.map(|(prefix, _)| prefix).collect::<Vec<_>>();
-    if !listed.is_empty() {
-        let mut statement = allow(&["s3:ListBucket"], whole.clone());
-        statement["Condition"] = json!({ "StringEquals": { "s3:prefix": listed } });
+        grants.iter().filter(|(prefix, access)| **access >= PublicAccess::List || prefix.ends_with('*'));
+    let (top, below): (Vec<_>, Vec<_>) =
+        listed.map(|(prefix, _)| prefix).partition(|prefix| prefix.is_empty());
+    let written = objects(PublicAccess::Write);
+    let mut statements = Vec::new();
+    if !top.is_empty() || !below.is_empty() {
+        let mut actions = vec!["s3:GetBucketLocation"];
+        actions.extend((!top.is_empty()).then_some("s3:ListBucket"));
+        actions.extend((!written.is_empty()).then_some("s3:ListBucketMultipartUploads"));
+        statements.push(allow(&actions, &whole));
+    }
+    if !below.is_empty() {
+        let mut statement = allow(&["s3:ListBucket"], &whole);
+        statement["Condition"] = json!({ "StringEquals": { "s3:prefix": below } });
         statements.push(statement);
     }
-    for (prefix, access) in grants {
-        let actions: &[&str] = match access {
-            PublicAccess::Get | PublicAccess::List => &["s3:GetObject"],
-            PublicAccess::Write => &[
-                "s3:AbortMultipartUpload",
-                "s3:DeleteObject",
-                "s3:GetObject",
-                "s3:ListMultipartUploadParts",
-                "s3:PutObject",
-            ],
-        };
-        statements.push(allow(actions, format!("{whole}/{prefix}*")));
+    // One statement must have all readable prefixes. When `mc` makes the bucket private, it keeps
+    // `s3:ListBucket` if it finds `s3:GetObject` in another statement.
+    if !grants.is_empty() {
+        statements.push(allow(&["s3:GetObject"], &objects(PublicAccess::Get)));
+    }
+    if !written.is_empty() {
+        statements.push(allow(&WRITES, &written));
     }
     json!({ "Version": "2012-10-17", "Statement": statements }).to_string()
 }
 
 #[cfg(test)]
 mod tests {
-    use super::PublicAccess::{Get, List};
+    use super::PublicAccess::{Get, List, Write};
     use super::*;
 
     fn statement(changes: Value) -> Value {
@@ -235,7 +290,7 @@ mod tests {
     }
 
     fn grants_of(statements: &Value) -> Result<PublicPrefixes> {
-        parse(&json!({ "Statement": statements }).to_string(), "b")
+        parse(&json!({ "Statement": statements }).to_string(), "b", &PublicPrefixes::new())
     }
 
     #[test]
@@ -247,9 +302,36 @@ mod tests {
             &[("", Get), ("a/", List)],
             &[("", List), ("a/", List)],
             &[("a/b/", Get), ("c/", List), ("d/", List)],
+            &[("", List), ("a/", Get), ("b/*", Get)],
+            &[("", List), ("a/", Write)],
         ] {
             let grants = grants.iter().map(|&(prefix, access)| (prefix.to_owned(), access)).collect();
-            assert_eq!(parse(&format(&grants, "b"), "b"), Ok(grants));
+            assert_eq!(parse(&format(&grants, "b"), "b", &grants), Ok(grants));
+        }
+    }
+
+    #[test]
+    fn policy_cannot_add_a_grant_for_writing() {
+        let policy = format(&[("a/".to_owned(), Write)].into(), "b");
+        assert_eq!(parse(&policy, "b", &[("a/".to_owned(), List)].into()), Err(public_writes()));
+    }
+
+    #[test]
+    fn star_in_the_bucket_name_matches_the_bucket_and_its_objects() {
+        for (resource, access) in [("*", List), ("b*", List), ("*/*", Get)] {
+            let changes = json!({ "Action": ["s3:GetObject", "s3:ListBucket"], "Resource": format!("{ARN}{resource}") });
+            assert_eq!(grants_of(&statement(changes)), Ok([(String::new(), access)].into()), "{resource}");
+        }
+    }
+
+    #[test]
+    fn grants_are_not_suggested_for_restrictions() {
+        let by_address = json!({ "Condition": { "IpAddress": { "aws:SourceIp": "192.0.2.0/24" } } });
+        for changes in
+            [json!({ "Effect": "Deny" }), by_address, json!({ "Resource": "arn:aws:s3:::b/*.jpg" })]
+        {
+            let refusal = grants_of(&statement(changes)).unwrap_err();
+            assert!(!refusal.message.contains("eggsctl grant"), "{refusal}");
         }
     }
 
@@ -278,6 +360,7 @@ mod tests {
             json!({ "Resource": "arn:aws:s3:::b/*/a/*" }),
             json!({ "Resource": "arn:aws:s3:::b/${aws:username}/*" }),
             json!({ "Resource": "arn:aws:s3:::bb/*" }),
+            json!({ "Resource": "arn:aws:s3:::c*" }),
         ] {
             let refusal = grants_of(&statement(changes.clone())).unwrap_err();
             assert!(refusal.message.ends_with(SUPPORTED), "{changes}: {refusal}");

@@ -1,12 +1,12 @@
 //! A bucket's policy is a view of the grants to `anonymous` in that bucket. Setting a policy replaces those
 //! grants, with the rights of the caller's own key.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
 use eggs_client::internal::Internal;
-use eggs_client::{Grant, InodeId, Refusal, UserRole};
+use eggs_client::{AttributeChanges, Grant, InodeId, Refusal, UserRole};
 use eggs_s3_core::bucket_policy::{self, PublicAccess, PublicPrefixes};
 use eggs_s3_core::key;
 use s3s::dto::*;
@@ -27,16 +27,37 @@ const READY_WAIT_MAX: Duration = Duration::from_secs(30);
 struct BucketGrants {
     top: InodeId,
     grants: PublicGrants,
+    /// The prefixes in the attribute [`bucket_policy::STARRED`].
+    starred: BTreeSet<String>,
 }
 
 impl BucketGrants {
     async fn of(call: &OperationContext, bucket: &Bucket) -> S3Result<BucketGrants> {
-        let top = bucket.top().await?.inode();
+        let reached = bucket.reach(&[], false).await?;
+        let top = reached.inode;
+        let starred = reached.metadata.map(|found| bucket_policy::starred(&found.xattrs)).unwrap_or_default();
         // The grants of `anonymous` do not cover snapshots (S3-8).
         if bucket.is_past() {
-            return Ok(BucketGrants { top, grants: PublicGrants::default() });
+            return Ok(BucketGrants { top, grants: PublicGrants::default(), starred });
         }
-        Ok(BucketGrants { top, grants: PublicGrants::around(&call.key.callers, &bucket.caller, top).await? })
+        let grants = PublicGrants::around(&call.key.callers, &bucket.caller, top).await?;
+        Ok(BucketGrants { top, grants, starred })
+    }
+
+    /// Returns the grants as a policy shows them, including one that the bucket inherits.
+    async fn prefixes(&self, bucket: &Bucket) -> S3Result<PublicPrefixes> {
+        let mut prefixes =
+            PublicPrefixes::from_iter(self.grants.inherited.map(|access| (String::new(), access)));
+        for grant in &self.grants.inside {
+            let Some(mut prefix) = self.prefix_of(bucket, grant).await? else { continue };
+            let access = public::access_of(grant);
+            if access == PublicAccess::Get && self.starred.contains(&format!("{prefix}*")) {
+                prefix.push('*');
+            }
+            let widest = prefixes.entry(prefix).or_insert(access);
+            *widest = access.max(*widest);
+        }
+        Ok(prefixes)
     }
 
     /// Returns the prefix of a grant inside the bucket, or `None` if its directory has no path any more.
@@ -66,15 +87,7 @@ pub async fn get(
     input: GetBucketPolicyInput,
 ) -> S3Result<GetBucketPolicyOutput> {
     let bucket = bucket_to_inspect(call, &input.bucket).await?;
-    let found = BucketGrants::of(call, &bucket).await?;
-    let mut prefixes =
-        PublicPrefixes::from_iter(found.grants.inherited.map(|access| (String::new(), access)));
-    for grant in &found.grants.inside {
-        if let Some(prefix) = found.prefix_of(&bucket, grant).await? {
-            let access = prefixes.entry(prefix).or_insert(PublicAccess::Get);
-            *access = public::access_of(grant).max(*access);
-        }
-    }
+    let prefixes = BucketGrants::of(call, &bucket).await?.prefixes(&bucket).await?;
     if prefixes.is_empty() {
         return Err(s3_error!(NoSuchBucketPolicy, "the bucket has no policy, so nothing in it is public"));
     }
@@ -94,9 +107,15 @@ pub async fn put(
     call: &mut OperationContext,
     input: PutBucketPolicyInput,
 ) -> S3Result<PutBucketPolicyOutput> {
-    let wanted = bucket_policy::parse(&input.policy, &input.bucket).s3()?;
     let bucket = call.bucket_of_admin(&input.bucket).await?;
-    Box::pin(replace(call, &bucket, &wanted)).await.map(|()| PutBucketPolicyOutput {})
+    let found = BucketGrants::of(call, &bucket).await?;
+    let existing = found.prefixes(&bucket).await?;
+    let wanted = bucket_policy::parse(&input.policy, &input.bucket, &existing).s3()?;
+    // An admin of the bucket may revoke some prefixes and keep the others.
+    if wanted.iter().any(|(prefix, access)| existing.get(prefix) != Some(access)) {
+        check_may_grant(&bucket)?;
+    }
+    Box::pin(replace(call, &bucket, &found, &wanted)).await.map(|()| PutBucketPolicyOutput {})
 }
 
 pub async fn delete(
@@ -104,9 +123,10 @@ pub async fn delete(
     input: DeleteBucketPolicyInput,
 ) -> S3Result<DeleteBucketPolicyOutput> {
     let bucket = call.bucket(&input.bucket).await?;
-    if !BucketGrants::of(call, &bucket).await?.grants.is_private() {
+    let found = BucketGrants::of(call, &bucket).await?;
+    if !found.grants.is_private() {
         let bucket = call.bucket_of_admin(&input.bucket).await?;
-        Box::pin(replace(call, &bucket, &PublicPrefixes::new())).await?;
+        Box::pin(replace(call, &bucket, &found, &PublicPrefixes::new())).await?;
     }
     Ok(DeleteBucketPolicyOutput {})
 }
@@ -138,14 +158,30 @@ fn is_admin_everywhere(bucket: &Bucket) -> bool {
 
 /// Makes the grants in a bucket match a policy. Grants are revoked first, so a request that fails partway
 /// leaves nothing public that neither the old nor the new policy allows, and can be repeated.
-async fn replace(call: &OperationContext, bucket: &Bucket, wanted: &PublicPrefixes) -> S3Result<()> {
-    let found = BucketGrants::of(call, bucket).await?;
-    check_possible(bucket, &found.grants, wanted)?;
+async fn replace(
+    call: &OperationContext,
+    bucket: &Bucket,
+    found: &BucketGrants,
+    wanted: &PublicPrefixes,
+) -> S3Result<()> {
+    if found.grants.inherited > wanted.get("").or(wanted.get("*")).copied() {
+        return Err(s3_error!(
+            InvalidRequest,
+            "a grant on a directory above the bucket allows more than this: see `eggsctl grants`, and use `eggsctl revoke anonymous DIR`"
+        ));
+    }
     let client = &bucket.caller.client;
     let mut directories = BTreeMap::new();
-    for (prefix, access) in wanted {
+    for (prefix, &access) in wanted {
         let directory = bucket.make_directories(&names_of(prefix)?, None).await?;
-        directories.insert(directory.inode(), *access);
+        let widest = directories.entry(directory.inode()).or_insert(access);
+        *widest = access.max(*widest);
+    }
+    let starred = wanted.keys().filter(|prefix| prefix.ends_with('*')).cloned().collect();
+    if starred != found.starred {
+        let set_xattrs = vec![bucket_policy::starred_xattr(&starred)];
+        let changes = AttributeChanges { set_xattrs, ..AttributeChanges::default() };
+        client.set_attributes_inode(found.top, changes).await.s3()?;
     }
     let unwanted = found.grants.inside.iter().filter(|grant| !directories.contains_key(&grant.directory));
     let unwanted = unwanted.collect::<Vec<_>>();
@@ -153,6 +189,10 @@ async fn replace(call: &OperationContext, bucket: &Bucket, wanted: &PublicPrefix
         if_found(client.revoke_public_access(grant.directory).await)?;
     }
     for (&directory, &access) in &directories {
+        // The policy can only restate a grant for writing, which may be on a directory above the bucket.
+        if access == PublicAccess::Write {
+            continue;
+        }
         // Skip a grant that exists, because repeating it makes the janitor visit the whole tree again.
         if found
             .grants
@@ -185,27 +225,18 @@ fn names_of(prefix: &str) -> S3Result<Vec<Bytes>> {
 fn needs_cluster_admin() -> s3s::S3Error {
     s3_error!(
         AccessDenied,
-        "making objects public needs the key of a cluster admin, and a cluster that requires logins (`eggsctl close`); an admin can also run `eggsctl grant anonymous DIR reader`"
+        "making objects public needs the key of a cluster admin, and a cluster that requires logins (`eggsctl close`); an admin can also run `eggsctl grant anonymous DIR reader`, which allows listing too"
     )
 }
 
-fn check_possible(bucket: &Bucket, existing: &PublicGrants, wanted: &PublicPrefixes) -> S3Result<()> {
-    if existing.inherited > wanted.get("").copied() {
-        return Err(s3_error!(
-            InvalidRequest,
-            "a grant on a directory above the bucket allows more than this: see `eggsctl grants`, and use `eggsctl revoke anonymous DIR`"
-        ));
-    }
-    if wanted.is_empty() {
-        return Ok(());
-    }
+fn check_may_grant(bucket: &Bucket) -> S3Result<()> {
     if !is_admin_everywhere(bucket) {
         return Err(needs_cluster_admin());
     }
     if bucket.caller.key.key.root != InodeId::ROOT {
         return Err(s3_error!(
             InvalidRequest,
-            "this key has its own root directory, but unsigned requests see only the buckets in /: use `eggsctl grant anonymous DIR reader`"
+            "this key has its own root directory, but unsigned requests see only the buckets in /: move the bucket there, and use a key without --root"
         ));
     }
     Ok(())
