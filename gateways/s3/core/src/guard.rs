@@ -120,6 +120,7 @@ const OPERATIONS: &[(&str, bool, &[&str])] = &[
     ("DeleteBucketEncryption", true, &["?encryption"]),
     ("GetBucketLogging", false, &["?logging"]),
     ("GetBucketNotificationConfiguration", false, &["?notification"]),
+    ("PutBucketNotificationConfiguration", true, &["?notification"]),
     ("GetBucketOwnershipControls", false, &["?ownershipControls"]),
     ("GetBucketReplication", false, &["?replication"]),
     ("DeleteBucketReplication", true, &["?replication"]),
@@ -132,14 +133,13 @@ const OPERATIONS: &[(&str, bool, &[&str])] = &[
 
 /// Keywords in the names of rejected operations and headers, each with a hint about what to use in EggsFS
 /// instead.
-const ALTERNATIVES: [(&str, &str); 5] = [
+const ALTERNATIVES: [(&str, &str); 4] = [
     (
         "acl grant policy publicaccess ownership",
         "permissions are set on directories; use `eggsctl grant USER DIR ROLE`, with the user anonymous for public access",
     ),
     ("encryption", "put the cluster's disks on LUKS, or encrypt in the client"),
     ("replication", "`eggsctl export add` copies a directory to another bucket"),
-    ("notification", "`eggsctl watch` reports the changes in a directory"),
     (
         "storage-class tiering",
         "a directory's policies determine how its files are stored; see `eggsctl policy`",
@@ -175,6 +175,11 @@ pub struct Operation {
 impl Operation {
     pub fn lists(self) -> bool {
         self.name.starts_with("List")
+    }
+
+    /// Whether the operation shows unfinished uploads, which a public-read policy does not allow.
+    pub fn shows_uploads(self) -> bool {
+        matches!(self.name, "ListMultipartUploads" | "ListParts")
     }
 
     /// Whether a policy with only `s3:GetObject` allows the operation. Clients ask for the bucket's location

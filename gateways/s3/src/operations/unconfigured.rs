@@ -1,10 +1,10 @@
 //! The features of S3 that no bucket can have. Programs query them to describe a bucket, so the gateway
-//! reports them as not configured, and accepts requests to delete them. The guard rejects requests to set
-//! them.
+//! reports them as not configured, and accepts requests to delete them. Requests to set them are
+//! rejected, mostly by the guard.
 
 use http::StatusCode;
 use s3s::dto::*;
-use s3s::{S3Error, S3ErrorCode, S3Result};
+use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
 
 use super::OperationContext;
 
@@ -81,6 +81,21 @@ pub async fn notification(
 ) -> S3Result<GetBucketNotificationConfigurationOutput> {
     check_bucket(call, &input.bucket).await?;
     Ok(GetBucketNotificationConfigurationOutput::default())
+}
+
+/// Accepts only an empty configuration, which is how S3 deletes notifications.
+pub async fn put_notification(
+    call: &mut OperationContext,
+    input: PutBucketNotificationConfigurationInput,
+) -> S3Result<PutBucketNotificationConfigurationOutput> {
+    check_bucket(call, &input.bucket).await?;
+    if input.notification_configuration != NotificationConfiguration::default() {
+        return Err(s3_error!(
+            NotImplemented,
+            "notifications are not supported: `eggsctl watch` reports the changes in a directory"
+        ));
+    }
+    Ok(PutBucketNotificationConfigurationOutput::default())
 }
 
 pub async fn payment(

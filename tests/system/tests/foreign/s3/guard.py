@@ -325,9 +325,9 @@ def test_every_header_of_a_change_in_s3_is_obeyed_or_refused(s3, bucket):
 
 def test_no_operation_of_s3_is_taken_for_another(s3, bucket):
     supported = {"", "attributes", "delete", "list-type=2", "location", "tagging", "uploads", "versioning", "versions"}
-    supported |= {"cors", "legal-hold", "lifecycle", "object-lock", "retention", "acl", "policy", "policyStatus"}
+    supported |= {"cors", "legal-hold", "lifecycle", "object-lock", "retention", "acl", "notification", "policy", "policyStatus"}
     # These features can be queried, and some can be deleted, but none can be configured.
-    absent = {"accelerate", "encryption", "logging", "notification", "ownershipControls", "publicAccessBlock"}
+    absent = {"accelerate", "encryption", "logging", "ownershipControls", "publicAccessBlock"}
     absent |= {"replication", "requestPayment", "website"}
     model = s3.meta.service_model
     for route in (model.operation_model(name).http for name in model.operation_names):
