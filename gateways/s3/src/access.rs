@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use eggs_s3_core::bucket_policy::PublicAccess;
 use eggs_s3_core::guard::{Head, Operation};
-use eggs_s3_core::key;
+use eggs_s3_core::key::{self, Key};
 use s3s::access::{S3Access, S3AccessContext};
 use s3s::{S3Result, s3_error};
 
@@ -38,6 +39,29 @@ pub async fn permitted(callers: &Callers, signer: &Signer, operation: Operation)
     Ok(caller)
 }
 
+/// Checks an unsigned read that does more than get an object. The cluster allows every read wherever there is
+/// a grant, but a bucket policy may allow only getting objects, and only writers may see unfinished uploads.
+async fn check_public_read(
+    bucket: &Bucket,
+    operation: Operation,
+    object: Option<&str>,
+    query: &Query,
+) -> S3Result<()> {
+    let prefix = query.iter().find(|(name, _)| name == "prefix").filter(|_| operation.lists());
+    let path = object.or(prefix.map(|(_, prefix)| prefix.as_str())).unwrap_or_default();
+    let (names, _) = key::split(path.trim_start_matches('/')).unwrap_or_default();
+    if operation.shows_uploads() {
+        return bucket.check_public(&names, PublicAccess::Write).await;
+    }
+    bucket.check_listable(&names).await?;
+    if let Some(key) = object.and_then(|key| Key::parse(key).ok())
+        && let Some((target, _)) = Box::pin(bucket.linked_key(&key)).await?
+    {
+        bucket.check_listable(&target.directories).await?;
+    }
+    Ok(())
+}
+
 #[async_trait::async_trait]
 impl S3Access for GatewayAccessCheck {
     async fn check(&self, cx: &mut S3AccessContext<'_>) -> S3Result<()> {
@@ -59,14 +83,11 @@ impl S3Access for GatewayAccessCheck {
         if let (Some(page), Some(bucket)) = (&exchange.page, bucket) {
             page.obey_rules(&caller, bucket, form).await?;
         }
-        // A bucket policy may allow getting objects, but no other read.
         if let Some(bucket) =
             bucket.filter(|_| signer.id == ANONYMOUS && !operation.changes && !operation.only_gets())
         {
-            let prefix = query.iter().find(|(name, _)| name == "prefix").filter(|_| operation.lists());
-            let path = cx.s3_path().get_object_key().or(prefix.map(|(_, prefix)| prefix.as_str()));
-            let (names, _) = key::split(path.unwrap_or_default()).unwrap_or_default();
-            Bucket::new(&self.callers, &caller, bucket).await?.check_listable(&names).await?;
+            let bucket = Bucket::new(&self.callers, &caller, bucket).await?;
+            check_public_read(&bucket, operation, cx.s3_path().get_object_key(), &query).await?;
         }
         let asks_public =
             text(cx.headers(), "x-amz-acl").is_some_and(|acl| acl.eq_ignore_ascii_case("public-read"));

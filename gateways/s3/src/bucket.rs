@@ -26,6 +26,7 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use eggs_client::key_versions::KeyVersion;
 use eggs_client::{Directory, FileReader, InodeId, ListOptions, Metadata, NewEntry, Reached, Refusal, Time};
+use eggs_s3_core::bucket_policy::PublicAccess;
 use eggs_s3_core::key::{self, Key};
 use eggs_s3_core::list::Shown;
 use eggs_s3_core::record::{self, IMPLIED, RECORD, Record, Sum, Xattrs};
@@ -42,7 +43,7 @@ use self::second_name::NameTarget;
 pub use self::versions::{VERSION_ID, VersionLookup, parse_id};
 use crate::callers::{Caller, Callers};
 use crate::error::{InS3 as _, if_found};
-use crate::sums;
+use crate::{public, sums};
 
 /// Maximum number of attempts for a change whose names other clients keep changing.
 pub const TRIES_MAX: usize = 32;
@@ -216,15 +217,24 @@ impl Bucket {
     /// Fails if the caller may read in this directory only through grants that do not allow listing. The
     /// cluster does not know that distinction, so the gateway enforces it.
     pub async fn check_listable(&self, names: &[Bytes]) -> S3Result<()> {
+        if self.caller.key.grants.iter().all(|grant| !grant.is_unlisted) {
+            return Ok(());
+        }
+        self.check_public(names, PublicAccess::List).await
+    }
+
+    /// Fails unless one of the grants for unsigned requests gives this access in a directory.
+    pub async fn check_public(&self, names: &[Bytes], needed: PublicAccess) -> S3Result<()> {
         let grants = &self.caller.key.grants;
-        let lists_in =
-            |directory| grants.iter().any(|grant| grant.directory == directory && !grant.is_unlisted);
-        if grants.iter().all(|grant| !grant.is_unlisted) || lists_in(InodeId::ROOT) {
+        let allows = |directory| {
+            grants.iter().any(|grant| grant.directory == directory && public::access_of(grant) >= needed)
+        };
+        if allows(InodeId::ROOT) {
             return Ok(());
         }
         for depth in 0..=names.len() {
             match self.directory(&names[..depth]).await {
-                Ok(Some(reached)) if lists_in(reached.inode) => return Ok(()),
+                Ok(Some(reached)) if allows(reached.inode) => return Ok(()),
                 Ok(Some(_)) => {}
                 Ok(None) => break,
                 Err(error) if *error.code() == S3ErrorCode::AccessDenied => {}
@@ -232,6 +242,15 @@ impl Bucket {
             }
         }
         Err(s3_error!(AccessDenied, "the bucket's policy does not allow this without a signature"))
+    }
+
+    /// Fails if the caller may not read a directory that a walk has reached. The walks of unsigned requests
+    /// pass through private directories, whose existence a response must not reveal.
+    async fn check_readable(&self, directory: &Directory) -> S3Result<()> {
+        if self.caller.key.secret.is_empty() {
+            self.is_empty(directory).await?;
+        }
+        Ok(())
     }
 
     /// Returns the directory that all these names lead to, if it exists.
@@ -298,7 +317,10 @@ impl Bucket {
             let next = match self.name_of_object(parent, first).await {
                 // Treat a refusal as a missing object. The caller may have a grant for the directory with
                 // this name, and none for the other names in its parent.
-                Err(error) if depth == path.len() && *error.code() == S3ErrorCode::AccessDenied => None,
+                Err(error) if depth == path.len() && *error.code() == S3ErrorCode::AccessDenied => {
+                    self.check_readable(&directory).await?;
+                    None
+                }
                 next => next?,
             };
             // A listing reports the hard link of a special file as a regular file.

@@ -29,7 +29,8 @@ pub(super) struct ResolvedPath {
 
 impl Bucket {
     /// Resolves the names `path`, starting in the directory `start`. Returns `None` if the path leads to
-    /// nothing, out of the bucket, or through too many links.
+    /// nothing, out of the bucket, or through too many links. Fails if the path ends in a directory that the
+    /// caller may not read, or enters and leaves one.
     pub(super) async fn resolve(&self, start: &[Bytes], path: &[Bytes]) -> S3Result<Option<ResolvedPath>> {
         let mut names = start.to_vec();
         let mut pending = path.iter().cloned().collect::<VecDeque<_>>();
@@ -54,8 +55,11 @@ impl Bucket {
                 continue;
             }
             let is_directory = reached.depth == names.len();
-            if is_directory && !pending.is_empty() {
-                continue;
+            if is_directory {
+                self.check_readable(&reached.directory).await?;
+                if !pending.is_empty() {
+                    continue;
+                }
             }
             let is_file = reached.inode.is_file() && reached.depth + 1 == names.len() && pending.is_empty();
             reached.named_at = reached.named_at.max(linked_at);
@@ -73,7 +77,7 @@ impl Bucket {
 
     /// Returns the key of the object that a key with links stands for, and the time since which it has done
     /// so.
-    pub(super) async fn linked_key(&self, key: &Key) -> S3Result<Option<(Key, Time)>> {
+    pub async fn linked_key(&self, key: &Key) -> S3Result<Option<(Key, Time)>> {
         let path = [&key.directories[..], key.file.as_slice()].concat();
         let Some(ResolvedPath { mut names, reached, holders }) = self.resolve(&[], &path).await? else {
             return Ok(None);

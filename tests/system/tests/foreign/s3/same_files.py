@@ -146,18 +146,32 @@ def test_a_link_gives_no_access_to_its_target(bucket):
         (top / directory / "f").write_text(directory)
     for name, target in {"own": "f", "file": "../closed/f", "closed": "../closed", "unlisted": "../unlisted"}.items():
         (top / "open" / name).symlink_to(target)
+    (top / "closed/sub").mkdir()
+    for name in "sub", "missing":
+        (top / "open" / f"via-{name}").symlink_to(f"../closed/{name}/../../open/f")
+    (top / "open/dangling").symlink_to("../missing")
+    eggsctl(f"grant anonymous /{bucket.name}/open reader")
+    visitor = Bucket(connect(signature_version=UNSIGNED), bucket.name)
+    # This makes the gateway load the new grant.
+    until(lambda: bucket.get_bucket_policy_status()["PolicyStatus"]["IsPublic"])
+    assert visitor.keys(Prefix="open/") == visitor.keys(Prefix="open/", Delimiter="/") == ["open/f", "open/own"]
+    # The response is the same whether or not a private directory exists.
+    for key in "open/via-sub", "open/via-missing", "open/closed", "open/dangling", "closed", "missing":
+        with refused("AccessDenied"):
+            visitor.get(key)
+
     key = json.loads(eggsctl("s3 key add --json publisher --role admin"))
     policy = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": f"arn:aws:s3:::{bucket.name}/unlisted/*"}
     connect(key["access_key_id"], key["secret_access_key"]).put_bucket_policy(Bucket=bucket.name, Policy=json.dumps({"Statement": policy}))
     eggsctl(f"grant anonymous /{bucket.name}/open reader")
-    # This makes the gateway load the new grant.
     until(lambda: "/open/*" in bucket.get_bucket_policy()["Policy"])
-    visitor = Bucket(connect(signature_version=UNSIGNED), bucket.name)
     assert visitor.keys(Prefix="open/") == ["open/f", "open/own"]
     assert (visitor.get("open/own"), visitor.get("open/unlisted/f")) == (b"open", b"unlisted")
     for name in "file", "closed/f", "closed/missing":
         with refused("AccessDenied"):
             visitor.get(f"open/{name}")
+    with refused("AccessDenied"):
+        visitor.get_object_tagging(Key="open/unlisted/f")
     for name in "closed", "unlisted":
         with refused("AccessDenied"):
             visitor.keys(Prefix=f"open/{name}/")
