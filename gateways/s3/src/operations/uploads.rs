@@ -304,7 +304,11 @@ pub async fn list(
     // The uploads found, by object key and upload id. A common prefix has no id.
     let mut found = BTreeMap::new();
     let now = call.caller.client.now().0;
-    for uploads in homes(&call.bucket(&input.bucket).await?, &query.prefix).await? {
+    // Keys are stored without leading slashes. As in MinIO, the listing adds the prefix's slashes again,
+    // because clients look for the key as they have spelled it.
+    let prefix = query.prefix.trim_start_matches('/');
+    let slashes = &query.prefix[..query.prefix.len() - prefix.len()];
+    for uploads in homes(&call.bucket(&input.bucket).await?, prefix).await? {
         end_old(call, &uploads).await;
         let mut listing = uploads.list(ListOptions { attributes: true, ..Default::default() });
         while let Some(entry) = listing.next().await.s3()? {
@@ -316,9 +320,10 @@ pub async fn list(
             else {
                 continue;
             };
-            let Some(key) = upload.record.key.clone().filter(|key| key.starts_with(&query.prefix)) else {
+            let Some(key) = upload.record.key.as_ref().filter(|key| key.starts_with(prefix)) else {
                 continue;
             };
+            let key = format!("{slashes}{key}");
             let (key, id) =
                 query.rolled_up(&key).map_or((key.clone(), id), |prefix| (prefix.to_owned(), String::new()));
             if is_after(&key, &id) {
