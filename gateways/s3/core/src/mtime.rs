@@ -1,5 +1,5 @@
 //! The metadata `x-amz-meta-mtime`, in which rclone, s3fs and `eggsctl sync` state a file's modification
-//! time.
+//! time. `mc` and s3cmd state it in a list of attributes instead.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -7,6 +7,8 @@ use crate::record::{self, USER, Xattrs};
 
 /// The name of the metadata, without `x-amz-meta-`.
 pub const NAME: &str = "mtime";
+/// The metadata in which `mc cp -a` and s3cmd list a file's attributes, as in `mode:33188/mtime:1500000000`.
+pub const ATTRIBUTES: [&str; 2] = ["mc-attrs", "s3cmd-attrs"];
 
 /// The end of the year 9999, which is the last that dates in HTTP and XML can express.
 const SECONDS_MAX: u64 = 253_402_300_799;
@@ -49,8 +51,43 @@ pub fn format(time: SystemTime) -> String {
 
 /// Returns the time that an object's metadata states. A value that is not a time is ordinary metadata.
 pub fn stated(xattrs: &Xattrs) -> Option<SystemTime> {
-    let value = record::find(xattrs, &[USER, NAME].concat())?;
-    parse(std::str::from_utf8(value).ok()?)
+    let text = |name| std::str::from_utf8(record::find(xattrs, &[USER, name].concat())?).ok();
+    text(NAME).and_then(parse).or_else(|| ATTRIBUTES.into_iter().filter_map(text).find_map(in_attributes))
+}
+
+/// Returns the time in a list of [`ATTRIBUTES`]. `mc` appends the nanoseconds after `#`, without padding.
+pub fn in_attributes(list: &str) -> Option<SystemTime> {
+    let text = list.split('/').find_map(|field| field.strip_prefix("mtime:"))?;
+    let (seconds, nanoseconds) = text.split_once('#').unwrap_or((text, "0"));
+    parse_seconds(seconds)?.checked_add(Duration::from_nanos(nanoseconds.parse::<u32>().ok()?.into()))
+}
+
+/// Returns a time as whole seconds since 1970, rounded down, and the remaining nanoseconds.
+fn split(time: SystemTime) -> (i128, i128) {
+    let nanoseconds = match time.duration_since(UNIX_EPOCH) {
+        Ok(after) => after.as_nanos().cast_signed(),
+        Err(before) => -before.duration().as_nanos().cast_signed(),
+    };
+    (nanoseconds.div_euclid(1_000_000_000), nanoseconds.rem_euclid(1_000_000_000))
+}
+
+/// Returns a list of [`ATTRIBUTES`] with another time. The list keeps its resolution, because s3cmd cannot
+/// parse nanoseconds.
+pub fn with_time(list: &str, time: SystemTime) -> String {
+    let (seconds, nanoseconds) = split(time);
+    let fields = list.split('/').map(|field| match field.strip_prefix("mtime:") {
+        Some(old) if old.contains('#') => format!("mtime:{seconds}#{nanoseconds}"),
+        Some(_) => format!("mtime:{seconds}"),
+        None => field.to_owned(),
+    });
+    fields.collect::<Vec<_>>().join("/")
+}
+
+/// Returns the metadata from which `mc` restores this time. `mc` sets no time unless it finds an access time
+/// too.
+pub fn for_mc(time: SystemTime) -> (String, String) {
+    let (seconds, nanoseconds) = split(time);
+    (ATTRIBUTES[0].to_owned(), format!("atime:{seconds}#{nanoseconds}/mtime:{seconds}#{nanoseconds}"))
 }
 
 #[cfg(test)]
@@ -69,6 +106,15 @@ mod tests {
         for text in ["2017-07-14T02:40:00.5Z", "2017-07-14T04:40:00.5+02:00", "2017-07-13T23:10:00.5-03:30"] {
             assert_eq!(parse(text).map(format).as_deref(), Some("1500000000.5"), "{text}");
         }
+    }
+
+    #[test]
+    fn times_in_lists_of_attributes_are_read_and_replaced() {
+        assert_eq!(in_attributes("atime:1#2/mtime:10#5/uid:0"), parse("10.000000005"));
+        let time = parse("-0.25").unwrap();
+        assert_eq!(in_attributes(&for_mc(time).1), Some(time));
+        assert_eq!(with_time("atime:1#2/mtime:10#5", time), "atime:1#2/mtime:-1#750000000");
+        assert_eq!(with_time("mtime:10/uid:0", time), "mtime:-1/uid:0");
     }
 
     #[test]

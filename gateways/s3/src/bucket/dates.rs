@@ -41,6 +41,16 @@ impl Object {
             Some(_) => {}
             None => metadata.push((mtime::NAME.to_owned(), mtime::format(date))),
         }
+        // An import does not date a file from a list of attributes, so the list has the better time.
+        let is_imported = record::find(&self.metadata.xattrs, SOURCE_ETAG).is_some();
+        for (name, list) in &mut metadata {
+            if !is_imported
+                && mtime::ATTRIBUTES.contains(&name.as_str())
+                && mtime::in_attributes(list).is_some_and(|stated| file_time(stated) != file_time(date))
+            {
+                *list = mtime::with_time(list, date);
+            }
+        }
         (metadata, missing)
     }
 }

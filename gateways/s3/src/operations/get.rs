@@ -5,6 +5,7 @@ use std::ops::Range;
 use eggs_client::FileReader;
 use eggs_s3_core::conditions::lists;
 use eggs_s3_core::list::ITEMS_MAX;
+use eggs_s3_core::mtime;
 use eggs_s3_core::record::{self, HEADERS, Sum};
 use eggs_transfer::{download, media_type, range_of};
 use futures_util::{StreamExt as _, TryStreamExt as _};
@@ -141,7 +142,13 @@ fn describe(
         call.set_header("x-amz-checksum-type", kind);
     }
     let range = range.unwrap_or(0..size);
-    let (metadata, missing) = object.dated_metadata();
+    let (mut metadata, missing) = object.dated_metadata();
+    // `mc cp -a` reads a date only from its own metadata. Other clients do not get that addition.
+    let is_mc =
+        call.header("user-agent").is_some_and(|agent| agent.contains(" mc/") || agent.contains(" mcli/"));
+    if is_mc && metadata.iter().all(|(name, _)| !mtime::ATTRIBUTES.contains(&name.as_str())) {
+        metadata.extend(object.date().map(mtime::for_mc));
+    }
     call.set_header("accept-ranges", "bytes");
     call.set_header("content-length", &(range.end - range.start).to_string());
     for (name, count) in [
@@ -161,16 +168,31 @@ fn stored_headers(call: &mut OperationContext, key: &str, object: &Object) -> S3
     call.set_header("content-type", media_type::of(key.as_bytes(), &object.record));
     for name in HEADERS {
         let asked = query.iter().find(|(parameter, _)| parameter.strip_prefix("response-") == Some(name));
-        // Header overrides need a signature. Otherwise a link could have any public object served as a web
-        // page.
-        if asked.is_some() && call.caller.key.secret.is_empty() {
-            return Err(s3_error!(InvalidRequest, "response-{name} needs a signed request"));
+        let stored = object.record.headers.get(name);
+        if call.caller.key.secret.is_empty()
+            && asked.is_some_and(|(_, value)| may_make_a_page(name, stored.map(String::as_str), value))
+        {
+            return Err(s3_error!(InvalidRequest, "this response-{name} needs a signed request"));
         }
-        if let Some(value) = asked.map(|(_, value)| value).or_else(|| object.record.headers.get(name)) {
+        if let Some(value) = asked.map(|(_, value)| value).or(stored) {
             call.set_header(name, value);
         }
     }
     Ok(())
+}
+
+/// Whether overriding a header could make a browser show an object as a web page. Any link could do that to a
+/// public object if such an override needed no signature.
+fn may_make_a_page(name: &str, stored: Option<&str>, asked: &str) -> bool {
+    let is_download = |disposition: &str| {
+        disposition.split(';').next().is_some_and(|kind| kind.trim().eq_ignore_ascii_case("attachment"))
+    };
+    match name {
+        "content-type" => asked != "application/octet-stream",
+        "content-encoding" => true,
+        "content-disposition" => stored.is_some_and(is_download) && !is_download(asked),
+        _ => false,
+    }
 }
 
 fn unsatisfiable(size: u64) -> S3Error {
