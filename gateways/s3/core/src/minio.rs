@@ -1,15 +1,26 @@
 //! Recognizes requests for MinIO's administration API, and names the `eggsctl` command to use instead.
 
 /// Keywords in the names of MinIO's routes, each with the matching command. The first match applies.
-const COMMANDS: [(&str, &str); 11] = [
+const COMMANDS: [(&str, &str); 16] = [
     ("quota", "`eggsctl quota set DIR --bytes SIZE` limits a bucket"),
-    ("group", "`eggsctl group` manages groups"),
-    ("polic", "`eggsctl grant USER DIR ROLE` gives a user rights in a bucket"),
-    ("service-account access-key", "`eggsctl s3 key add USER` creates an access key"),
     (
-        "user account",
-        "`eggsctl s3 key add USER --role ROLE --access-key ID --secret-key-file FILE` adds a user with a key, and `eggsctl user` manages users",
+        "polic",
+        "`eggsctl grant USER DIR ROLE` gives a user rights in a bucket, and `eggsctl grants` lists them",
     ),
+    ("group", "`eggsctl group` manages groups"),
+    ("add-service-account", "`eggsctl s3 key add USER` creates an access key"),
+    ("delete-service-account", "`eggsctl s3 key rm ID` removes an access key"),
+    (
+        "service-account access-key",
+        "`eggsctl s3 key ls` lists the access keys, and `eggsctl s3 key` manages them",
+    ),
+    (
+        "add-user",
+        "`eggsctl s3 key add USER --role ROLE --access-key ID --secret-key-file FILE` adds a user with a key",
+    ),
+    ("list-users user-info", "`eggsctl user ls` lists the users"),
+    ("remove-user", "`eggsctl user rm USER` removes a user"),
+    ("user", "`eggsctl user` manages users"),
     ("usage", "`eggsctl du` shows the space in use"),
     ("info", "`eggsctl status` shows the state of the cluster"),
     ("heal", "the janitor repairs files by itself, and `eggsctl verify` checks them"),
