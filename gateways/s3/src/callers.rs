@@ -136,7 +136,7 @@ impl Callers {
     /// Returns the key in the cluster for a signature that was verified with this id and secret.
     pub async fn signer(&self, id: &str, secret: &SecretKey) -> S3Result<Signer> {
         if let Some(root) = self.root_key(id) {
-            return Ok(Signer { id: root.stored_id.clone(), added_at: None });
+            return Ok(Signer { id: root.stored.id.clone(), added_at: Some(root.stored.added_at) });
         }
         let known = self.key(id, FRESH).await?;
         // The key may have been replaced since its secret was read.
@@ -160,7 +160,7 @@ impl Callers {
         let asked = async {
             let _place = self.lookups.acquire().await;
             self.gateway
-                .open_access_key(self.root_key.as_ref().map_or(ANONYMOUS, |root| &root.stored_id))
+                .open_access_key(self.root_key.as_ref().map_or(ANONYMOUS, |root| &root.stored.id))
                 .await
         };
         matches!(timeout(REGISTRY_TIMEOUT, asked).await, Ok(Ok(key)) if key.is_some() || self.root_key.is_none())

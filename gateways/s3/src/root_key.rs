@@ -3,14 +3,17 @@
 //!
 //! The cluster never stores this secret. The gateway checks signatures with that secret, and then
 //! acts with an ordinary key of the user [`USER`]. Starting with a different secret therefore invalidates the
-//! previous one.
+//! previous one. The ordinary key has the same id, so that the cluster rejects another key with that id.
 
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use eggs_client::{Client, NewAccessKey, UserRole};
+use data_encoding::HEXLOWER;
+use eggs_client::{AccessKey, Client, NewAccessKey, UserRole};
 use eggs_proto::InodeId;
+use eggs_proto::limits::{LEVEL_0_6_0, LEVEL_AREAS};
 use eggs_proto::names::{CHOSEN_SECRET_BYTES_MIN, chosen_access_key_id};
+use ring::rand::{SecureRandom as _, SystemRandom};
 use s3s::auth::SecretKey;
 
 const USER: &str = "s3-root";
@@ -42,11 +45,11 @@ pub struct RootKey {
     buckets: Vec<String>,
 }
 
-/// A root key, with the id of the key that represents it in the cluster.
+/// A root key, with the key that represents it in the cluster.
 #[derive(Debug)]
 pub struct InstalledRootKey {
     pub key: RootKey,
-    pub stored_id: String,
+    pub stored: AccessKey,
 }
 
 impl RootKeyArgs {
@@ -107,15 +110,7 @@ impl RootKey {
             client.add_user_as(USER, UserRole::Admin.into()).await?;
         }
         let own = client.own_attributes(0o755);
-        let stored = match client
-            .access_keys(Some(USER))
-            .await?
-            .into_iter()
-            .find(|key| !key.read_only && key.root == InodeId::ROOT)
-        {
-            Some(stored) => stored,
-            None => client.add_access_key(USER, &NewAccessKey::default().owner(own.uid, own.gid)).await?.0,
-        };
+        let stored = self.stored_key(client, (own.uid, own.gid)).await?;
         for bucket in &self.buckets {
             match client.mkdir_all_with(format!("/{bucket}"), Some(own)).await {
                 Err(error) if error.is_unreachable() => return Err(error),
@@ -124,6 +119,42 @@ impl RootKey {
                 Ok(_) => {}
             }
         }
-        Ok(InstalledRootKey { key: self.clone(), stored_id: stored.id })
+        Ok(InstalledRootKey { key: self.clone(), stored })
     }
+
+    /// Returns the key that represents the root key in the cluster, and adds it if it is missing. `owner` is
+    /// the uid and gid for the first such key.
+    async fn stored_key(&self, client: &Client, owner: (u32, u32)) -> eggs_client::Result<AccessKey> {
+        let keys = client.access_keys(None).await?;
+        let is_usable = |key: &&AccessKey| key.user == USER && !key.read_only && key.root == InodeId::ROOT;
+        let oldest = keys.iter().find(is_usable);
+        let (uid, gid) = oldest.map_or(owner, |key| (key.uid, key.gid));
+        let mut new = NewAccessKey::default().owner(uid, gid);
+        let may_have_id = match keys.iter().find(|key| key.id == self.id) {
+            Some(key) if is_usable(&key) => return Ok(key.clone()),
+            Some(AccessKey { id, user, .. }) => {
+                tracing::warn!(
+                    id,
+                    user,
+                    "this gateway ignores a user's access key, because EGGS_S3_ACCESS_KEY has the same id"
+                );
+                false
+            }
+            // These feature levels have access keys, but no chosen ids. A new cluster skips them.
+            None => !(LEVEL_AREAS..LEVEL_0_6_0).contains(&client.cluster_map().await?.level),
+        };
+        if may_have_id {
+            new = new.id(&self.id).secret(unknown_secret());
+        } else if let Some(key) = oldest {
+            return Ok(key.clone());
+        }
+        Ok(client.add_access_key(USER, &new).await?.0)
+    }
+}
+
+/// Returns a secret for a key that must never sign a request.
+fn unknown_secret() -> String {
+    let mut bytes = [0; 20];
+    SystemRandom::new().fill(&mut bytes).expect("the operating system provides random bytes");
+    HEXLOWER.encode(&bytes)
 }

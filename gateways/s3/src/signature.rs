@@ -19,8 +19,7 @@ use crate::callers::{ANONYMOUS, Callers};
 pub struct Signer {
     /// The key's id in the cluster, or [`ANONYMOUS`].
     pub id: String,
-    /// Distinguishes the key from a later one with the same id. `None` if the cluster has no secret for the
-    /// signature, as with the root key.
+    /// Distinguishes the key from a later one with the same id. `None` for an unsigned request.
     pub added_at: Option<Time>,
 }
 

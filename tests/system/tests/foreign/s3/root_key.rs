@@ -53,6 +53,8 @@ fn eggsctl_up_accepts_only_the_root_key_from_its_latest_start() {
         &data,
     );
     assert_eq!([first, second].map(|secret| status(Some(secret), "GET", "two/key")), ["403", "200"]);
+    let add = ["s3", "key", "add", "s3-root", "--access-key=admin", "--secret-key-file"];
+    up.ctl().run(add.into_iter().chain(file.to_str())).code(1).says(&["access key admin already"]);
     assert_eq!(up.ctl().ok("s3 key ls --json").json().as_array().unwrap().len(), 1);
     assert_eq!(up.ctl().names("/"), ["one", "two"]);
     assert!(!up.process().said().contains("passphrase"));
