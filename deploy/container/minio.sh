@@ -3,15 +3,16 @@
 # three names: `minio` and `server` translate MinIO's command line and variables for `eggsctl up`, and `mc` is for health checks.
 set -eu
 
+NEWLINE='
+'
+
 note() { echo "eggsfs: $*" >&2; }
 fail() { note "$@" && exit 2; }
 
 case ${0##*/}:${1:-} in
 mc:ready) exec curl --fail --silent --show-error --noproxy '*' http://127.0.0.1:9000/minio/health/cluster ;;
 mc:*) fail "this image supports only \`mc ready\`: run mc from its own image" ;;
-server:*) ;;
-*:server) shift ;;
-*) fail "this image supports only \`minio server\`: use eggsctl for everything else" ;;
+server:*) set -- server "$@" ;;
 esac
 
 # As in MinIO, the file has lines of NAME=VALUE that override the environment. It is never executed.
@@ -37,33 +38,53 @@ if [ "$variables" != config.env ] || [ -e "$variables" ]; then
     load_variables "$variables"
 fi
 
-address=${MINIO_ADDRESS:-:9000} certificates='' data=''
+address=${MINIO_ADDRESS:-:9000} certificates='' settings=${HOME:-}/.minio command='' volumes=''
 while [ $# -gt 0 ]; do
-    case $1 in
-    --address=* | --console-address=* | --certs-dir=*) option=${1%%=*} value=${1#*=} ;;
-    --address | --console-address | --certs-dir | -S)
-        [ $# -gt 1 ] || fail "$1 needs a value"
-        option=$1 value=$2
+    word=$1
+    shift
+    # Options may come before `server`, and may begin with one dash or two.
+    case $word in
+    -*) option=${word%%=*} && option=${option#-} && option=${option#-} ;;
+    *)
+        if [ -z "$command" ]; then command=$word; else volumes=$volumes$word$NEWLINE; fi
+        continue
+        ;;
+    esac
+    case $option in
+    '' | quiet | q | json | anonymous | compat | no-compat | log-compress) continue ;;
+    address | console-address | certs-dir | S | config-dir | C) ;;
+    *-timeout | *-buf-size | log-* | memlimit | dns-cache-ttl | max-idle-conns-per-host) ;;
+    *) fail "the option ${word%%=*} is not supported: run \`eggsctl up\` instead" ;;
+    esac
+    case $word in
+    *=*) value=${word#*=} ;;
+    *)
+        [ $# -gt 0 ] || fail "$word needs a value"
+        value=$1
         shift
         ;;
-    *) option=$1 value='' ;;
     esac
-    shift
     case $option in
-    --address) address=$value ;;
-    --certs-dir | -S) certificates=$value ;;
-    --console-address) note "ignoring $option: the dashboard replaces MinIO's console" ;;
-    --quiet | -q | --json | --anonymous | --compat | --no-compat) ;;
-    -*) fail "the option $option is not supported: run \`eggsctl up\` instead" ;;
-    *://* | *'{'*'...'*) fail "$option names several drives or hosts: run \`eggsctl up --disk\` or eggs-host instead" ;;
-    *)
-        [ -z "$data" ] || fail "only one data directory is supported: run \`eggsctl up --disk\` instead"
-        data=$option
-        ;;
+    address) address=$value ;;
+    certs-dir | S) certificates=$value ;;
+    config-dir | C) settings=$value ;;
+    console-address) note "ignoring --$option: the dashboard replaces MinIO's console" ;;
+    *) note "ignoring --$option" ;;
     esac
 done
-data=${data:-${MINIO_VOLUMES:-}}
-[ -n "$data" ] || fail "usage: server DIRECTORY [--address [HOST]:PORT]"
+[ "$command" = server ] || fail "this image supports only \`minio server\`: use eggsctl for everything else"
+
+# Prints each word of a list on its own line.
+words() { echo "$1" | tr -s "${2:-}[:space:]" '[\n*]' | sed '/^$/d'; } # list, separators besides white space
+
+# As in MinIO, these variables override the command line.
+data=$(words "${MINIO_ARGS:-${MINIO_VOLUMES:-${MINIO_ENDPOINTS:-}}}")
+data=${data:-${volumes%"$NEWLINE"}}
+case $data in
+'') fail "usage: server DIRECTORY [--address [HOST]:PORT]" ;;
+*://* | *'{'*'...'*) fail "$data names several drives or hosts: run \`eggsctl up --disk\` or eggs-host instead" ;;
+*"$NEWLINE"*) fail "only one data directory is supported: run \`eggsctl up --disk\` instead" ;;
+esac
 case $address in
 :*) address=0.0.0.0$address ;;
 localhost:*) address=127.0.0.1:${address#*:} ;;
@@ -80,7 +101,7 @@ from_file_or() { # file, the file's default name in MinIO's image, value
     for file in "/run/secrets/${1:-$2}" "${1:-$2}"; do
         if [ -f "$file" ]; then
             grep -q '[^[:space:]]' "$file" || fail "the file $file is empty or unreadable"
-            cat "$file"
+            sed -z -E 's/^[[:space:]]+//; s/[[:space:]]+$//' "$file"
             return
         fi
     done
@@ -119,13 +140,35 @@ for name in $(env | sed -n 's/^\(MINIO_\(KMS\|IDENTITY\|NOTIFY\)_[A-Z0-9_]*\)=.*
     note "warning: ignoring $name, because EggsFS does not have that feature"
 done
 
+is_origin() {
+    case $1 in *'*'*'*'*) return 1 ;; esac
+    echo "$1" | grep -Eq '^[[:alnum:]*.-]+://[][:alnum:]*._:[-]+/?$'
+}
+
 set -- --closed --data "$data/.eggsfs" --s3 "$address"
-# MinIO allows every origin by default.
-set -- "$@" --s3-cors-origin "$(echo "${MINIO_API_CORS_ALLOW_ORIGIN:-*}" | tr -d ' ')"
+# MinIO allows every origin by default. It also starts with origins and domains that no request can match.
+set -f
+for origin in $(words "${MINIO_API_CORS_ALLOW_ORIGIN:-*}" ,); do
+    # In MinIO, a leading star also matches the scheme.
+    case $origin in '*' | *://*) ;; '*'*) origin=http://$origin,https://$origin ;; esac
+    if [ "$origin" = '*' ] || is_origin "${origin%%,*}"; then
+        set -- "$@" --s3-cors-origin "$origin"
+    else
+        note "warning: ignoring the origin $origin: it must look like https://app.example.com or *.example.com"
+    fi
+done
+for domain in $(words "${MINIO_DOMAIN:-}" ,); do
+    # The gateway ignores the port of a request's host.
+    name=$(echo "$domain" | sed -E 's/\.?(:[0-9]+)?$//')
+    if echo "$name" | grep -Eq '^([[:alnum:]-]+\.)*[0-9]*[[:alpha:]-][[:alnum:]-]*$'; then
+        set -- "$@" --s3-domain "$name"
+    else
+        note "warning: ignoring $domain in MINIO_DOMAIN, because it is not a host name"
+    fi
+done
 region=${MINIO_SITE_REGION:-${MINIO_REGION:-${MINIO_REGION_NAME:-}}}
 [ -z "$region" ] || set -- "$@" --s3-region "$region"
-[ -z "${MINIO_DOMAIN:-}" ] || set -- "$@" --s3-domain "$MINIO_DOMAIN"
-certificates=${certificates:-${HOME:-}/.minio/certs}
+certificates=${certificates:-$settings/certs}
 if [ -f "$certificates/public.crt" ]; then
     set -- "$@" --s3-tls-certificate "$certificates/public.crt" --s3-tls-key "$certificates/private.key"
 else

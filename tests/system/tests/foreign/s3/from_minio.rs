@@ -16,7 +16,15 @@ use super::{Cluster, Key, beside, passes};
 
 /// Returns the image's command `server`, for the volume `folder/volume`.
 fn server(folder: &Path, address: SocketAddr) -> Command {
-    let script = folder.join("server");
+    let mut command = script(folder, "server");
+    command.arg(folder.join("volume"));
+    command.args(["--console-address", ":9001", "--address", &address.to_string()]);
+    command
+}
+
+/// Returns a command that runs the image's script under one of its names.
+fn script(folder: &Path, name: &str) -> Command {
+    let script = folder.join(name);
     fs::copy(checkout().join("deploy/container/minio.sh"), &script).unwrap();
     let mut command = Command::new("sh");
     for (name, value) in program("eggsctl").get_envs() {
@@ -28,8 +36,7 @@ fn server(folder: &Path, address: SocketAddr) -> Command {
     let path =
         format!("{}:{}", binary("eggsctl").parent().unwrap().display(), std::env::var("PATH").unwrap());
     command.env("PATH", path).env("EGGS_LISTEN", reserve_port().to_string());
-    command.arg(script).arg(folder.join("volume"));
-    command.args(["--console-address", ":9001", "--address", &address.to_string()]);
+    command.arg(script);
     command
 }
 
@@ -42,7 +49,9 @@ fn start_as_minio() -> Cluster {
     let variables = folder.path().join("variables");
     fs::write(&variables, format!("# A comment\n\nexport MINIO_ROOT_PASSWORD=\"{}\"\r\n", key.secret))
         .unwrap();
-    command.env("MINIO_ROOT_USER", &key.id).env("MINIO_CONFIG_ENV_FILE", variables);
+    let user = folder.path().join("user");
+    fs::write(&user, format!(" {} \r\n", key.id)).unwrap();
+    command.env("MINIO_ROOT_USER_FILE", user).env("MINIO_CONFIG_ENV_FILE", variables);
     command.env("MINIO_DEFAULT_BUCKETS", "by-variable");
     let up = Up::ready(Process::spawn("server", &mut command), &folder.path().join("volume/.eggsfs"));
     runtime().block_on(async { until_upgraded(&up.client().await).await });
@@ -52,11 +61,48 @@ fn start_as_minio() -> Cluster {
 }
 
 #[test]
-fn volume_with_minios_data_is_rejected() {
+fn minios_data_and_several_drives_are_rejected() {
     let folder = scratch();
-    fs::create_dir_all(folder.path().join("volume/.minio.sys")).unwrap();
-    let refusal = run(&mut server(folder.path(), reserve_port()), b"", TOO_LONG).code(2);
-    assert!(refusal.stderr.contains("has MinIO's data"), "{}", refusal.stderr);
+    fs::create_dir_all(folder.path().join("old/.minio.sys")).unwrap();
+    for (volumes, message) in [
+        ("old", "has MinIO's data"),
+        ("one two", "only one data directory"),
+        ("drive{1...4}", "several drives"),
+    ] {
+        let mut by_arguments = script(folder.path(), "server");
+        by_arguments.args(volumes.split(' ')).arg(format!("--address={}", reserve_port()));
+        let mut by_variable = server(folder.path(), reserve_port());
+        by_variable.env("MINIO_VOLUMES", volumes);
+        for mut command in [by_arguments, by_variable] {
+            let refusal = run(command.current_dir(folder.path()), b"", TOO_LONG).code(2);
+            assert!(refusal.stderr.contains(message), "{volumes}: {}", refusal.stderr);
+        }
+    }
+}
+
+#[test]
+fn minios_spellings_of_options_are_translated() {
+    let folder = scratch();
+    // In place of `eggsctl`, this program prints its arguments.
+    std::os::unix::fs::symlink("/bin/echo", folder.path().join("eggsctl")).unwrap();
+    fs::create_dir_all(folder.path().join("settings/certs")).unwrap();
+    fs::write(folder.path().join("settings/certs/public.crt"), "").unwrap();
+    let mut command = script(folder.path(), "minio");
+    command.args(
+        "--quiet --config-dir settings server -address :9100 volume --json=true --idle-timeout 1m".split(' '),
+    );
+    command.current_dir(folder.path()).envs([
+        ("PATH", format!("{}:{}", folder.path().display(), std::env::var("PATH").unwrap()).as_str()),
+        ("MINIO_DOMAIN", "s3.test:9100,http://other,192.0.2.1"),
+        ("MINIO_API_CORS_ALLOW_ORIGIN", "*.example.com, app.test,http://[::1]:3000"),
+    ]);
+    assert_eq!(
+        run(&mut command, b"", TOO_LONG).code(0).text().trim(),
+        "up --closed --data volume/.eggsfs --s3 0.0.0.0:9100 \
+         --s3-cors-origin http://*.example.com,https://*.example.com --s3-cors-origin http://[::1]:3000 \
+         --s3-domain s3.test \
+         --s3-tls-certificate settings/certs/public.crt --s3-tls-key settings/certs/private.key"
+    );
 }
 
 #[test]
