@@ -13,7 +13,8 @@ from dataclasses import dataclass
 import django
 import pytest
 import requests
-from conftest import Bucket, bucket_numbers, connect, minio_variables, refused
+from botocore import UNSIGNED
+from conftest import Bucket, bucket_numbers, connect, eggsctl, minio_variables, refused, until
 from django.conf import settings
 from django.core.files.base import ContentFile
 from minio import Minio
@@ -84,10 +85,78 @@ def test_mc_makes_a_bucket_public_and_private_again(server):
 
     if not server.is_minio:
         assert "eggsctl s3 key add" in server.mc("admin", "user", "add", "myminio", "app", "passphrase", works=False)
+        assert "eggsctl user ls" in server.mc("admin", "user", "ls", "myminio", works=False)
         assert "eggsctl quota set" in server.mc("quota", "set", bucket, "--size", "1GB", works=False)
         assert "eggsctl grant" in server.mc("anonymous", "set", "public", bucket, works=False)
     server.mc("anonymous", "set", "download", bucket)
     server.mc("rb", "--force", bucket)
+
+
+def test_mc_revokes_one_of_several_prefixes(server):
+    bucket = server.set_up_with_mc()
+    for key in "img/f", "x/f", "top":
+        server.boto3().put(key, b"x")
+    for access, prefix, public in (
+        ("download", "/img/", ["img/f", "?prefix=img/"]),
+        ("download", "", ["", "top", "x/f", "?prefix=x/", "img/f", "?prefix=img/"]),
+        ("none", "", ["img/f", "?prefix=img/"]),
+        ("download", "/x/*", ["x/f", "img/f", "?prefix=img/"]),
+        ("none", "/img/", ["x/f"]),
+        ("none", "/x/*", []),
+    ):
+        server.mc("anonymous", "set", access, bucket + prefix)
+        keys = "", "top", "x/f", "?prefix=x/", "img/f", "?prefix=img/"
+        assert [key for key in keys if server.visit(key) == 200] == public, (access, prefix)
+
+
+@pytest.mark.parametrize("server", ["eggsfs"], indirect=True)
+def test_an_admin_of_a_bucket_revokes_public_reads_and_keeps_public_writes(server):
+    target, bucket = server.set_up_with_mc(), server.boto3()
+    for key in "top", "drop/f":
+        bucket.put(key)
+    key = json.loads(eggsctl("s3 key add --json owner --role none"))
+    for user, path, role in ("owner", "", "admin"), ("anonymous", "", "reader"), ("anonymous", "/drop", "writer"):
+        eggsctl(f"grant {user} /{server.bucket}{path} {role}")
+    until(lambda: "/drop/*" in bucket.get_bucket_policy()["Policy"])
+    visitor = Bucket(connect(signature_version=UNSIGNED), server.bucket)
+    upload, _ = visitor.start_upload("drop/parts", [b"x"])
+    assert len(visitor.list_parts(**upload)["Parts"]) == len(visitor.list_multipart_uploads(Prefix="drop/")["Uploads"]) == 1
+    assert server.visit("?uploads") == 403
+    server.mc("alias", "set", "myminio", server.url, key["access_key_id"], key["secret_access_key"], "--api=s3v4")
+    for prefix, statuses in ("", [403, 200]), ("/drop/", [403, 403]):
+        server.mc("anonymous", "set", "none", target + prefix)
+        assert [server.visit("top"), server.visit("drop/f")] == statuses
+
+
+def test_visitors_name_their_downloads_but_see_no_uploads(server):
+    server.mc("anonymous", "set", "download", server.set_up_with_mc())
+    bucket = server.boto3()
+    bucket.put("page", ContentDisposition="attachment")
+    named = requests.get(f"{server.url}/{server.bucket}/page", params={"response-content-disposition": "attachment;filename=a"})
+    assert named.headers["Content-Disposition"] == "attachment;filename=a"
+    for override in "content-disposition=inline", "content-type=text/html":
+        assert server.visit(f"page?response-{override}") == (200 if server.is_minio else 400)
+    upload = bucket.create_multipart_upload(Key="/parts")["UploadId"]
+    for key in "/parts", "parts":
+        assert [found["Key"] for found in bucket.list_multipart_uploads(Prefix=key)["Uploads"]] == [key]
+    assert [server.visit(query) for query in ("?uploads", f"parts?uploadId={upload}")] == [403, 403]
+
+
+def test_mc_preserves_dates(server, tmp_path):
+    bucket, date_ns = server.set_up_with_mc(), 1_560_000_000_002_500_000
+    (tmp_path / "sent").write_text("x")
+    os.utime(tmp_path / "sent", ns=(date_ns, date_ns))
+    server.mc("cp", "-a", tmp_path / "sent", f"{bucket}/sent")
+    dates = {"sent": date_ns}
+    if not server.is_minio:
+        assert json.loads(eggsctl(f"stat --json /{server.bucket}/sent"))["mtime_ns"] == date_ns
+        eggsctl(f"put {tmp_path}/sent /{server.bucket}/file")
+        # This is how rclone changes a date.
+        metadata = server.boto3().head_object(Key="sent")["Metadata"] | {"mtime": "1000000000"}
+        server.boto3().copy_object(Key="touched", CopySource=f"{server.bucket}/sent", MetadataDirective="REPLACE", Metadata=metadata)
+        dates |= {"file": json.loads(eggsctl(f"stat --json /{server.bucket}/file"))["mtime_ns"], "touched": 10**18}
+    server.mc("cp", "-a", "--recursive", f"{bucket}/", tmp_path / "back")
+    assert {file.name: file.stat().st_mtime_ns for file in (tmp_path / "back").iterdir()} == dates
 
 
 def test_minio_py_sets_a_policy_and_uses_keys_with_a_leading_slash(server):
@@ -149,6 +218,10 @@ def test_object_acls_and_features_that_are_not_configured(server):
             query()
     for query in bucket.get_bucket_logging, bucket.get_bucket_accelerate_configuration, bucket.get_bucket_notification_configuration:
         assert query().keys() == {"ResponseMetadata"}
+    bucket.put_bucket_notification_configuration(NotificationConfiguration={})
+    if not server.is_minio:
+        with refused("NotImplemented"):
+            bucket.put_bucket_notification_configuration(NotificationConfiguration={"EventBridgeConfiguration": {}})
     assert bucket.get_bucket_request_payment()["Payer"] == "BucketOwner"
     assert not bucket.get_bucket_policy_status()["PolicyStatus"]["IsPublic"]
     for check in "live", "ready", "cluster", "cluster/read":
