@@ -1,6 +1,7 @@
 //! Starting, supervising and stopping all hosts of a cluster.
 
 mod ready;
+mod run_time;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -26,6 +27,7 @@ use crate::named::{DiskPath, NamedDisk, NamedDiskState};
 use crate::{copies, loss, mishaps, plan, repair};
 
 /// Startup fails if it makes no progress for this long after the shards have finished their startup checks.
+/// Time in which the process waits for the CPU does not count.
 pub(crate) const READY_MAX: Duration = Duration::from_secs(60);
 /// The shortest pause between two checks for readiness. A whole start takes about a tenth of a second.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(3);
@@ -264,7 +266,7 @@ impl Cluster {
                 }
             }
         };
-        tokio::time::timeout(limit, map).await.ok().flatten()
+        run_time::timeout(limit, map).await.flatten()
     }
 
     /// Saves the state that the next start needs.

@@ -1,5 +1,6 @@
 //! Waits until all parts of a started cluster are serving.
 
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use eggs_daemon::BoxFuture;
@@ -8,7 +9,7 @@ use eggs_proto::limits::SHARDS;
 use eggs_proto::pb;
 use futures_util::future::join_all;
 
-use super::{Cluster, POLL_INTERVAL_MIN, READY_MAX};
+use super::{Cluster, POLL_INTERVAL_MIN, READY_MAX, run_time};
 use crate::error::StartError;
 use crate::grown::is_grown;
 use crate::host::RunningHost;
@@ -92,29 +93,36 @@ impl Cluster {
         let secret = self.common.secret.clone();
         let stop = self.stop.clone();
         let ready = async move {
-            let joined =
-                tokio::time::timeout(limit * 2, Registry::join(&addresses, Some(secret), Some(id), &stop));
-            let silent = |_| StartError::NotReady { what: "the registry is not responding".to_owned() };
-            let registry = joined.await.map_err(silent)??;
+            let mut what = "the registry is not responding".to_owned();
+            let joining = Registry::join(&addresses, Some(secret), Some(id), &stop);
+            let Some(joined) = run_time::timeout(limit * 2, joining).await else {
+                return Err(StartError::NotReady { what });
+            };
+            let registry = joined?;
             let began = Instant::now();
-            let mut deadline = began + limit;
             let mut best_progress = 0;
+            let mut stalled = pin!(run_time::sleep(limit));
             loop {
-                let missing = match registry.map(false).await {
+                let poll = async {
+                    tokio::time::sleep(poll_interval(began.elapsed())).await;
+                    registry.map(false).await
+                };
+                let reply = tokio::select! {
+                    biased;
+                    reply = poll => reply,
+                    () = &mut stalled => return Err(StartError::NotReady { what }),
+                };
+                match reply {
                     Ok(map) => {
+                        let Some(missing) = missing(&map, disks, &buckets) else { return Ok(()) };
+                        what = missing;
                         if progress(&map) > best_progress {
                             best_progress = progress(&map);
-                            deadline = Instant::now() + limit;
+                            stalled.set(run_time::sleep(limit));
                         }
-                        missing(&map, disks, &buckets)
                     }
                     Err(error) if error.is_fatal() => return Err(error.into()),
-                    Err(error) => Some(error.to_string()),
-                };
-                match missing {
-                    None => return Ok(()),
-                    Some(what) if Instant::now() > deadline => return Err(StartError::NotReady { what }),
-                    Some(_) => tokio::time::sleep(poll_interval(began.elapsed())).await,
+                    Err(error) => what = error.to_string(),
                 }
             }
         };
