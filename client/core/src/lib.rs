@@ -107,6 +107,7 @@ pub mod peers;
 pub mod pieces;
 pub mod quota;
 pub mod read;
+pub mod reply_times;
 pub mod reservations;
 pub mod retention;
 pub mod shared_holds;

@@ -1,8 +1,9 @@
 //! Builds requests to the shards and the coordinator, and interprets their replies.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use eggs_client_core::reply_times::ReplyTimes;
 use eggs_proto::limits::{BATCH_OPS_MAX, ENVELOPE_BYTES_MAX, MESSAGE_BYTES_MAX};
 use eggs_proto::pb::crossdir_service_client::CrossdirServiceClient;
 use eggs_proto::pb::shard_service_client::ShardServiceClient;
@@ -33,7 +34,7 @@ pub(super) const TRY_MAX: Duration = Duration::from_secs(15);
 /// How long a write is retried when no block services are available. This covers the time after which an
 /// offline disk counts as stale, within which such disks come back. A longer wait would not help a full
 /// cluster. The janitor does not wait, and moves on to other repairs.
-pub(crate) const NO_SPACE_TIMEOUT: Duration = Duration::from_secs(5);
+const NO_SPACE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a write that needs a newer feature level is retried. Shards support new features within seconds
 /// after the last host has been upgraded, or after the cluster was created.
 pub(crate) const UPGRADE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -45,19 +46,33 @@ pub(super) const READ: Ids = (SessionId(0), 0);
 /// A shard's reply, and the shared holds (read delegations) that were granted with it.
 pub(super) type WithGrant = (shard_reply::Result, Option<pb::Shared>);
 
-/// Returns whether a rejected operation may succeed on a retry. `deadline` starts at the first reply, because
-/// a cluster that has just come back needs a moment for its disks, however long it was offline.
-fn is_retryable(op: &write_op::Op, result: &pb::WriteResult, deadline: &Deadline, map: &Map) -> bool {
+/// Returns how long a write is retried when no block services are available. If the cluster replies slowly,
+/// the heartbeats of its disks may only be late.
+pub(crate) fn no_space_timeout(replies: &ReplyTimes) -> Duration {
+    NO_SPACE_TIMEOUT.saturating_add(replies.heartbeat_delay())
+}
+
+/// The attempts that a write has made so far.
+#[derive(Debug, Default)]
+struct WriteAttempts {
+    /// The time since the first reply. A cluster that has just come back needs a moment for its disks,
+    /// however long it was offline.
+    refused_for: Duration,
+    replies: ReplyTimes,
+}
+
+/// Returns whether a rejected operation may succeed on a retry.
+fn is_retryable(op: &write_op::Op, result: &pb::WriteResult, attempts: &WriteAttempts, map: &Map) -> bool {
     let Some(write_result::Result::Error(error)) = &result.result else { return false };
     match ShardError::from_code(error.code) {
         Some(ShardError::NoBlockServices) => {
             let repairs = matches!(op, write_op::Op::PlaceReplacements(_));
             let narrows = matches!(op, write_op::Op::ReplaceBlocks(op) if op.may_narrow);
-            !repairs && !narrows && deadline.elapsed() < NO_SPACE_TIMEOUT
+            !repairs && !narrows && attempts.refused_for < no_space_timeout(&attempts.replies)
         }
         // The shards of an upgraded cluster are still raising their feature levels, which takes long on a
         // busy host.
-        Some(ShardError::UnsupportedVersion) => map.is_upgraded || deadline.elapsed() < UPGRADE_TIMEOUT,
+        Some(ShardError::UnsupportedVersion) => map.is_upgraded || attempts.refused_for < UPGRADE_TIMEOUT,
         Some(code) => code.retry() == Retry::Later,
         None => false,
     }
@@ -168,7 +183,7 @@ impl ClientShared {
         shard: ShardId,
         mut ops: Vec<write_op::Op>,
         deadline: Deadline,
-        repeats: fn(&write_op::Op, &pb::WriteResult, &Deadline, &Map) -> bool,
+        repeats: fn(&write_op::Op, &pb::WriteResult, &WriteAttempts, &Map) -> bool,
     ) -> BoxFuture<'_, Result<Vec<pb::WriteResult>>> {
         if !self.moves_within.lock().is_empty() {
             // This client is moving files by copying them. Flag the copies as uploads, so that servers give
@@ -183,12 +198,19 @@ impl ClientShared {
         }
         Box::pin(async move {
             let mut backoff = Backoff::default();
+            let mut attempts = WriteAttempts::default();
+            let mut sent_at = Instant::now();
             let mut results = self.try_write(shard, ops.clone(), deadline).await?;
-            let answered = Deadline::new(deadline.left());
+            let answered_at = Instant::now();
             loop {
+                if !results.iter().any(is_refused) {
+                    return Ok(results);
+                }
+                attempts.replies.note(sent_at.elapsed());
+                attempts.refused_for = answered_at.elapsed();
                 let deadline = self.slowed.extend(deadline);
                 let is_repeated = |n: usize| {
-                    is_refused(&results[n]) && repeats(&ops[n], &results[n], &answered, &self.cached_map())
+                    is_refused(&results[n]) && repeats(&ops[n], &results[n], &attempts, &self.cached_map())
                 };
                 let again: Vec<usize> =
                     (0..ops.len()).filter(|&n| is_held(&results[n]) || is_repeated(n)).collect();
@@ -196,6 +218,7 @@ impl ClientShared {
                     return Ok(results);
                 }
                 let ops = again.iter().map(|&n| ops[n].clone()).collect();
+                sent_at = Instant::now();
                 let answers = match self.try_write(shard, ops, deadline).await {
                     Ok(answers) => answers,
                     // The unanswered write may still be applied. Return the error, because a caller that ties
@@ -472,7 +495,7 @@ mod tests {
 
     #[test]
     fn writes_wait_for_free_space_but_repairs_do_not() {
-        let deadline = Deadline::new(Duration::from_secs(60));
+        let attempts = WriteAttempts::default();
         let refused = |error: ShardError| pb::WriteResult {
             result: Some(write_result::Result::Error(error.bare())),
             time: 0,
@@ -480,10 +503,24 @@ mod tests {
         let writes = write_op::Op::StartEden(pb::StartEden::default());
         let map = Map::new(&pb::ClusterMapReply::default(), |_| None);
         let repairs = write_op::Op::PlaceReplacements(pb::PlaceReplacements::default());
-        assert!(is_retryable(&writes, &refused(ShardError::NoBlockServices), &deadline, &map));
-        assert!(!is_retryable(&repairs, &refused(ShardError::NoBlockServices), &deadline, &map));
-        assert!(is_retryable(&repairs, &refused(ShardError::Busy), &deadline, &map));
-        assert!(!is_retryable(&writes, &refused(ShardError::NotFound), &deadline, &map));
-        assert!(is_retryable(&writes, &refused(ShardError::UnsupportedVersion), &deadline, &map));
+        assert!(is_retryable(&writes, &refused(ShardError::NoBlockServices), &attempts, &map));
+        assert!(!is_retryable(&repairs, &refused(ShardError::NoBlockServices), &attempts, &map));
+        assert!(is_retryable(&repairs, &refused(ShardError::Busy), &attempts, &map));
+        assert!(!is_retryable(&writes, &refused(ShardError::NotFound), &attempts, &map));
+        assert!(is_retryable(&writes, &refused(ShardError::UnsupportedVersion), &attempts, &map));
+    }
+
+    #[test]
+    fn writes_wait_longer_for_disks_if_the_cluster_is_slow() {
+        let error = write_result::Result::Error(ShardError::NoBlockServices.bare());
+        let refused = pb::WriteResult { result: Some(error), time: 0 };
+        let write = write_op::Op::StartEden(pb::StartEden::default());
+        let map = Map::new(&pb::ClusterMapReply::default(), |_| None);
+        for (reply_ms, seconds, waits) in [(2, 4, true), (2, 5, false), (1250, 20, true), (1250, 21, false)] {
+            let mut attempts =
+                WriteAttempts { refused_for: Duration::from_secs(seconds), ..Default::default() };
+            attempts.replies.note(Duration::from_millis(reply_ms));
+            assert_eq!(is_retryable(&write, &refused, &attempts, &map), waits, "{reply_ms} ms, {seconds} s");
+        }
     }
 }

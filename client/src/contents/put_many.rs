@@ -13,10 +13,12 @@
 use futures_util::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Instant;
 
 use bytes::Bytes;
 use eggs_client_core::crc::Crc;
 use eggs_client_core::encode::Encoded;
+use eggs_client_core::reply_times::ReplyTimes;
 use eggs_client_core::write::{WriteBlock, WriteSpan};
 use eggs_proto::limits::{BATCH_OPS_MAX, INLINE_BYTES_MAX};
 use eggs_proto::pb::write_op;
@@ -27,8 +29,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::batches::{BatchLimits, split_into_batches};
-use crate::connection::ask::Deadline;
-use crate::connection::call::NO_SPACE_TIMEOUT;
+use crate::connection::call::no_space_timeout;
 use crate::connection::lease::PAUSE;
 use crate::contents::blocks_many::NotWritten;
 use crate::contents::eden::{PreparedSpan, SpareBuffers};
@@ -418,16 +419,21 @@ impl Client {
                 replace,
             }
         };
-        let mut refused = None;
+        let mut refused_at = None;
+        let mut replies = ReplyTimes::default();
         loop {
+            let sent_at = Instant::now();
             let numbered = files.iter().map(small).enumerate().collect();
             let mut errors = Answers::new();
             let given = (&more[..], Some((token, queue.as_ref())));
             let stored = directory.store_batch(numbered, given, &Mutex::default(), &mut errors).await;
             let is_full =
                 matches!(&errors[..], [(_, Err(error))] if error.refusal() == Some(Refusal::NoSpace));
-            let deadline = refused.get_or_insert_with(|| Deadline::new(NO_SPACE_TIMEOUT));
-            if is_full && waits_for_space && deadline.sleep(PAUSE).await {
+            replies.note(sent_at.elapsed());
+            let refused_for = refused_at.get_or_insert_with(Instant::now).elapsed();
+            let timeout = no_space_timeout(&replies).min(self.options().timeout);
+            if is_full && waits_for_space && refused_for < timeout {
+                tokio::time::sleep(PAUSE).await;
                 continue;
             }
             let mut links = vec![Err(ClientError::protocol("no answer")); files.len()];
