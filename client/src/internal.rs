@@ -1,6 +1,7 @@
 //! Internal calls for the other EggsFS crates. These calls change with those crates, and are not a stable
 //! API.
 
+pub use eggs_client_core::reply_times::ReplyTimes;
 use eggs_proto::{Date, InodeId};
 
 use crate::Client;

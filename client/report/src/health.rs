@@ -3,9 +3,11 @@
 use std::ops::ControlFlow::{Break, Continue};
 use std::time::{Duration, Instant};
 
+use eggs_client::internal::ReplyTimes;
 use eggs_client::{Client, ClientError, Refusal};
 use eggs_proto::limits::STALE_AFTER;
 use eggs_proto::{InodeId, Time, pb};
+use eggs_report_core::late::Sightings;
 use eggs_shuckle_core::cuts::SUSPECTING_MAX;
 use eggs_shuckle_core::{Kind, State, awaits_leader, safety, summarize};
 use eggs_trees::DirectoryPaths;
@@ -22,6 +24,12 @@ const COUNTED_WITHIN: Duration = Duration::from_secs(10);
 const SEARCH_MAX: Duration = Duration::from_secs(5);
 /// Delay between requests to a registry that is still waiting for the first heartbeat of some host.
 const LISTEN_PAUSE: Duration = Duration::from_millis(200);
+/// A registry counts as slow after this many slow replies in a row.
+const SLOW_REPLIES_MIN: usize = 2;
+/// Number of late heartbeats of each daemon for which a check of a slow cluster waits.
+const SLOW_HEARTBEATS: u32 = 4;
+/// Delay between requests to a slow registry, which needs its CPU time for the heartbeats.
+const SLOW_PAUSE: Duration = Duration::from_secs(1);
 
 /// Returns the cluster map once it is up to date.
 ///
@@ -84,7 +92,7 @@ fn is_ready(map: &pb::ClusterMapReply) -> bool {
 
 /// Returns the cluster map, and whether the cluster is healthy and every group is
 /// [complete](GroupCounts::is_complete). The result takes into account files that were written just before
-/// the call.
+/// the call. If the registry replies slowly, the check also waits for heartbeats that are only late.
 pub async fn check_health(client: &Client) -> Result<(pb::ClusterMapReply, bool)> {
     let (map, is_ready) = check_readiness(client).await?;
     let is_healthy = is_ready && summarize(&map).state == State::Healthy;
@@ -93,29 +101,86 @@ pub async fn check_health(client: &Client) -> Result<(pb::ClusterMapReply, bool)
 
 async fn check_readiness(client: &Client) -> Result<(pb::ClusterMapReply, bool)> {
     let first = heard_map(client).await?;
-    let judge = |map: &pb::ClusterMapReply| {
-        if is_ready(map) {
-            return safety::is_current(map, Time(first.now)).then(|| (map.clone(), true));
-        }
-        // The registry's leader may have changed since the first cluster map was fetched.
-        if map.listening || awaits_leaders(map) {
-            return None;
-        }
-        // New leaders learn their span counts and the state of the hosts a moment later. Keep waiting if only
-        // that information is missing.
-        let spans = map.spans.clone().map(|spans| pb::ClusterSpans { shards_unknown: 0, ..spans });
-        (!is_ready(&pb::ClusterMapReply { spans, listening: false, suspects_cut: false, ..map.clone() }))
-            .then(|| (map.clone(), false))
-    };
+    let since = Time(first.now);
+    let judge = |map: &pb::ClusterMapReply| verdict(map, since).map(|is_ready| (map.clone(), is_ready));
+    if verdict(&first, since) != Some(true)
+        && let Some(replies) = slow_replies(client).await
+    {
+        return check_slow_cluster(client, replies).await;
+    }
     if let Some(judged) = judge(&first) {
         return Ok(judged);
     }
     if let Some(judged) = client.wait_for(COUNTED_WITHIN, judge).await? {
         return Ok(judged);
     }
-    match heard_map(client).await? {
-        map if is_ready(&map) => Err(Error::SpreadUnknown),
-        map => Ok((map, false)),
+    without_verdict(heard_map(client).await?)
+}
+
+/// Returns whether the cluster is ready, or `None` if a check that began at `since` needs a later map.
+fn verdict(map: &pb::ClusterMapReply, since: Time) -> Option<bool> {
+    if is_ready(map) {
+        return safety::is_current(map, since).then_some(true);
+    }
+    // The registry's leader may have changed since the first cluster map was fetched.
+    if map.listening || awaits_leaders(map) {
+        return None;
+    }
+    // New leaders learn their span counts and the state of the hosts a moment later. Keep waiting if only
+    // that information is missing.
+    let spans = map.spans.clone().map(|spans| pb::ClusterSpans { shards_unknown: 0, ..spans });
+    let informed = pb::ClusterMapReply { spans, listening: false, suspects_cut: false, ..map.clone() };
+    (!is_ready(&informed)).then_some(false)
+}
+
+/// Returns the result of a check whose time is up.
+fn without_verdict(map: pb::ClusterMapReply) -> Result<(pb::ClusterMapReply, bool)> {
+    if is_ready(&map) { Err(Error::SpreadUnknown) } else { Ok((map, false)) }
+}
+
+/// Measures how quickly the registry replies. Returns `None` unless it is repeatedly slow.
+async fn slow_replies(client: &Client) -> Option<ReplyTimes> {
+    let mut replies = ReplyTimes::default();
+    for _ in 0..SLOW_REPLIES_MIN {
+        timed_map(client, &mut replies).await.ok()?;
+        if replies.heartbeat_delay().is_zero() {
+            return None;
+        }
+    }
+    Some(replies)
+}
+
+async fn timed_map(client: &Client, replies: &mut ReplyTimes) -> Result<pb::ClusterMapReply> {
+    let sent_at = Instant::now();
+    let map = client.cluster_map().await?;
+    replies.note(sent_at.elapsed());
+    Ok(map)
+}
+
+/// Checks a cluster whose registry replies slowly, so that the heartbeats of working daemons may be late.
+async fn check_slow_cluster(client: &Client, mut replies: ReplyTimes) -> Result<(pb::ClusterMapReply, bool)> {
+    let began = Instant::now();
+    // The registry has answered several requests by now. It has therefore also processed the last heartbeat
+    // of a daemon that died before the check, and that heartbeat does not count.
+    let mut listed = timed_map(client, &mut replies).await?;
+    let since = Time(listed.now);
+    let mut sightings = Sightings::new(since);
+    let mut delay = Duration::ZERO;
+    loop {
+        // The delay never shrinks, because the shards still have to report once the load has dropped.
+        delay = replies.heartbeat_delay().min(client.options().timeout).max(delay);
+        let mut map = sightings.complete(&listed, delay);
+        match verdict(&map, since) {
+            Some(true) => return Ok((map, true)),
+            Some(false) if !sightings.awaits_heartbeat(&listed, delay) => return Ok((map, false)),
+            _ => {}
+        }
+        if began.elapsed() > COUNTED_WITHIN.saturating_add(delay.saturating_mul(SLOW_HEARTBEATS)) {
+            stop_awaiting_leaders(&mut map);
+            return without_verdict(map);
+        }
+        tokio::time::sleep(SLOW_PAUSE).await;
+        listed = timed_map(client, &mut replies).await?;
     }
 }
 

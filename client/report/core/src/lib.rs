@@ -14,6 +14,7 @@ mod backups;
 mod disks;
 mod groups;
 mod hosts;
+pub mod late;
 mod maintenance;
 mod mounts;
 mod replicas;
