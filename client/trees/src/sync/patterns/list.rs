@@ -52,12 +52,32 @@ pub(crate) fn parse(name: &str, contents: &[u8]) -> Result<Vec<SyncPattern>> {
 
 /// Parses a pattern that matches with and without the blanks around it.
 fn parse_line(text: &str) -> Result<SyncPattern> {
-    let mut pattern: SyncPattern = text.parse()?;
-    let trimmed = trim_blanks(text);
-    if trimmed != text {
+    let escaped = escape_braces(text);
+    let mut pattern: SyncPattern = escaped.parse()?;
+    let trimmed = trim_blanks(&escaped);
+    if trimmed != escaped {
         pattern.meanings.extend(trimmed.parse::<SyncPattern>()?.meanings);
     }
-    Ok(pattern)
+    Ok(SyncPattern { text: text.to_owned(), ..pattern })
+}
+
+/// Makes braces match themselves, as they do in git, rsync and restic.
+fn escape_braces(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    let mut letters = text.chars();
+    let mut in_brackets = false;
+    while let Some(letter) = letters.next() {
+        if !in_brackets && matches!(letter, '{' | '}') {
+            escaped.push('\\');
+        }
+        escaped.push(letter);
+        match letter {
+            '\\' if !in_brackets => escaped.extend(letters.next()),
+            '[' | ']' => in_brackets = letter == '[',
+            _ => {}
+        }
+    }
+    escaped
 }
 
 /// Removes outer spaces and tabs, except for one that a backslash escapes. A carriage return stays, because
@@ -105,11 +125,14 @@ mod tests {
     }
 
     #[test]
-    fn carriage_returns_and_escaped_blanks_belong_to_the_pattern() {
+    fn carriage_returns_braces_and_escaped_blanks_belong_to_the_pattern() {
         for (contents, name) in [
             ("Icon\r\r\n", "Icon\r"),
             ("Icon[\r]\n", "Icon\r"),
             ("Icon[\r]", "Icon\r"),
+            ("{Icon}", "{Icon}"),
+            ("{{Icon,x}} ", "{{Icon,x}}"),
+            ("\\{Icon[}]{", "{Icon}{"),
             ("Icon\\ \n", "Icon "),
             ("Icon\\  \n", "Icon "),
         ] {
