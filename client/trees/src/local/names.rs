@@ -280,7 +280,10 @@ impl<T: SourceEntry> LocalNames<T> {
 
     fn collision(&self, name: &[u8], other: Option<&[u8]>) -> Error {
         let other = other.map_or_else(|| "another name".to_owned(), |other| format!("'{}'", escape(other)));
-        let why = format!("not copied: the destination cannot tell this name from {other}");
+        let why = format!(
+            "not copied: the destination cannot tell this name from {other}, because it ignores differences \
+             in case or spelling; rename or exclude one of the two"
+        );
         Error::refused(self.path_of(name).display(), why)
     }
 

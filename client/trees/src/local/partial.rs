@@ -113,8 +113,14 @@ impl Partial {
     /// remove it as abandoned.
     pub(crate) fn create_link(local: &Path, target: &[u8]) -> io::Result<Partial> {
         let partial = Partial::beside(local, false);
-        std::os::unix::fs::symlink(OsStr::from_bytes(target), &partial.path)?;
-        Ok(partial)
+        match rustix::fs::symlink(OsStr::from_bytes(target), &partial.path) {
+            // The kernel's drivers for FAT and exFAT answer EPERM.
+            Err(Errno::NOSYS | Errno::NOTSUP | Errno::PERM) => Err(io::Error::new(
+                io::ErrorKind::Unsupported,
+                "not copied: the destination does not accept symbolic links",
+            )),
+            made => Ok(made.map(|()| partial)?),
+        }
     }
 
     /// Like `create_link`, but creates a hard link to the file at `first`.
