@@ -47,12 +47,12 @@ const SERVER_FAILURES_MAX: u32 = 8;
 /// apart their names are.
 const DENIALS_MAX: u32 = 32;
 
-/// Returns whether `directory` has an entry with this name, or `bucket` has a folder with it.
-async fn either_has(bucket: &Bucket, view: &View, directory: &Location, name: String) -> Result<bool> {
-    if directory.has(view, &name).await? {
+/// Returns whether `directory` has an entry at this relative path, or `bucket` has a folder there.
+async fn either_has(bucket: &Bucket, view: &View, directory: &Location, path: String) -> Result<bool> {
+    if directory.has(view, &path).await? {
         return Ok(true);
     }
-    let listed = bucket.list(&format!("{name}/"), None).await;
+    let listed = bucket.list(&format!("{path}/"), None).await;
     let page = listed.map_err(|error| Error::of_bucket(bucket.address(), &error))?;
     Ok(!page.objects.is_empty() || !page.directories.is_empty())
 }
@@ -72,10 +72,10 @@ impl Trees {
     ) -> Operation<'a, Synced> {
         Box::pin(async move {
             let view = &self.client.at(Time::ZERO);
-            let directory = &Location::Cluster(destination.clone());
-            let prefixes = TopPrefixes::default().source_name(source.address().name()).destination(directory);
+            let directory = &Location::Cluster(fetch::top(source, destination));
+            let prefixes = TopPrefixes::default().name(source.address().name()).destination(directory);
             let prepared =
-                options.prepared(&prefixes, |name| either_has(source, view, directory, name)).await;
+                options.prepared(&prefixes, |path| either_has(source, view, directory, path)).await;
             let options = prepared.map_err(|error| Failed::new(error, Synced::default()))?;
             let job = BucketSyncJob::new(self, source, BucketSyncDirection::Fetch, &options);
             let fetched = async {
@@ -99,9 +99,9 @@ impl Trees {
         Box::pin(async move {
             let view = &self.client.at(options.at).with_whole_trees();
             let directory = &Location::Cluster(source.clone());
-            let prefixes = TopPrefixes::default().source(directory);
+            let prefixes = TopPrefixes::default().source(directory).name(destination.address().name());
             let prepared =
-                options.prepared(&prefixes, |name| either_has(destination, view, directory, name)).await;
+                options.prepared(&prefixes, |path| either_has(destination, view, directory, path)).await;
             let options = prepared.map_err(|error| Failed::new(error, Synced::default()))?;
             let job = BucketSyncJob::new(self, destination, BucketSyncDirection::Send, &options);
             let sent = async {

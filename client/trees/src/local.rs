@@ -13,7 +13,7 @@ use std::borrow::Cow;
 use std::ffi::OsStr;
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::{Component, Path, PathBuf};
 
 use bytes::Bytes;
@@ -85,6 +85,16 @@ pub(crate) fn make_directory(local: &Path) -> std::io::Result<()> {
         Err(error) if local.parent().is_some_and(Path::is_dir) => Err(explain_rejected_name(error)),
         made => made,
     }
+}
+
+/// Returns whether a test shows that the file system of `directory` does not store permissions.
+pub(crate) fn ignores_permissions(directory: &Path) -> bool {
+    const UNUSUAL_MODE: u32 = 0o714;
+    let is_ignored = spelling::probe(directory, |probe| {
+        let _ = std::fs::set_permissions(probe, std::fs::Permissions::from_mode(UNUSUAL_MODE));
+        probe.metadata().is_ok_and(|found| found.mode() & 0o777 != UNUSUAL_MODE)
+    });
+    is_ignored.unwrap_or(false)
 }
 
 /// Rewords an error from creating a name in a directory that exists. File systems such as exFAT forbid some

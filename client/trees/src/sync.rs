@@ -18,8 +18,8 @@ mod rollback;
 mod spellings;
 mod visit;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 
 use eggs_client::internal::Internal;
 use eggs_client::{Client, View};
@@ -76,8 +76,9 @@ impl Trees {
     /// nothing is copied.
     ///
     /// A local destination may treat several spellings as one name. An entry that the source has in another
-    /// spelling is then renamed, and names of the source that collide are refused. If entries of a source in
-    /// the cluster are missed because they move during the sync, the source is compared again.
+    /// spelling is then renamed, and names of the source that collide are refused. Checksums are compared
+    /// after such a rename, and for files whose times the destination has rounded to seconds. If entries of a
+    /// source in the cluster are missed because they move during the sync, the source is compared again.
     pub fn sync<'a>(
         &'a self,
         source: &'a Location,
@@ -178,8 +179,8 @@ async fn sync(
     if options.delete {
         from.check_whole(view.client()).await?;
     }
+    let options = &Box::pin(prepare_patterns(run, &view, source, destination, options)).await?;
     let destination = destination.for_source(source)?;
-    let options = &Box::pin(prepare_patterns(run, &view, source, &destination, options)).await?;
     options.check_includes(run)?;
     let is_rollback = remote.is_none() && rollback::is_rollback(source, &destination, options.at);
     let mirrored = match (&remote, source) {
@@ -197,12 +198,13 @@ async fn sync(
     };
     let is_same = copier.has(&to, &state).await;
     let path = TreePath::from(&ClusterPath::root());
-    let root = SyncDirectory { from, to, path, state, is_same, copy: None };
+    let root = SyncDirectory { from, to, path, state, is_same, copy: None, is_respelled: false };
     let syncer = Arc::new(SyncTree {
         options: options.clone(),
         copier,
         device,
         local_destination: if let Location::Local(path) = destination { Some(path) } else { None },
+        ignores_permissions: OnceLock::new(),
         moves: SourceMoveCheck::new(&view, &root.from).filter(|_| !options.dry_run),
         is_rollback,
         earlier: remote.and_then(|remote| remote.earlier),
@@ -225,13 +227,17 @@ async fn prepare_patterns(
     run: &OperationRun,
     view: &View,
     source: &Location,
-    destination: &Location,
+    typed_destination: &Location,
     options: &SyncOptions,
 ) -> Result<SyncOptions> {
-    let prefixes = TopPrefixes::default().source(source).destination(destination);
+    let destination = &typed_destination.for_source(source)?;
+    let mut prefixes = TopPrefixes::default().source(source).destination(destination);
+    if !typed_destination.is_parent() {
+        prefixes = prefixes.destination(typed_destination);
+    }
     let present = &run.client().at(Time::ZERO);
-    let either_has = |name: String| async move {
-        Ok(source.has(view, &name).await? || destination.has(present, &name).await?)
+    let either_has = |path: String| async move {
+        Ok(source.has(view, &path).await? || destination.has(present, &path).await?)
     };
     options.prepared(&prefixes, either_has).await
 }
@@ -249,13 +255,13 @@ async fn copy_and_remove(syncer: &Arc<SyncTree>, root: SyncDirectory) -> Result 
         );
     }
     if options.dry_run {
-        return delete::plan(syncer, &removals);
+        return delete::plan(syncer, &removals).await;
     }
-    // A rollback may have resolved a name conflict by moving the conflicting directory back to its old path,
-    // so entries may need copying even if there is nothing to remove.
-    let has_made_way = syncer.is_rollback && syncer.in_the_way.load(Relaxed);
+    // Entries that wait for a name must be copied or reported even if there is nothing to remove. For
+    // example, a rollback may have freed the name by moving a directory back to its old path.
+    let has_waiting = syncer.in_the_way.load(Relaxed);
     let lacks_room = syncer.is_planning_removals.swap(false, Relaxed);
-    if removals.is_empty() && !has_made_way && !lacks_room {
+    if removals.is_empty() && !has_waiting && !lacks_room {
         return Ok(());
     }
     // Check again that the whole source is readable. If a grant was revoked during the walk, the source may
@@ -267,7 +273,7 @@ async fn copy_and_remove(syncer: &Arc<SyncTree>, root: SyncDirectory) -> Result 
     if lacks_room {
         syncer.summary.lock().same_files = 0;
         copy(syncer, &root).await?;
-    } else if syncer.in_the_way.load(Relaxed) {
+    } else if has_waiting {
         visit_again(syncer, root.clone()).await?;
         catch_up(syncer, &root).await?;
     }

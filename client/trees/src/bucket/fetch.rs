@@ -78,8 +78,7 @@ pub(super) async fn run(job: &Arc<BucketSyncJob>, destination: &ClusterPath) -> 
     if is_empty && address.has_prefix() {
         return Err(Error::refused(address, "there are no objects under this prefix"));
     }
-    let is_into = destination.means_directory() && !destination.is_root();
-    let path = if is_into { destination.join(address.name().as_bytes()) } else { destination.clone() };
+    let path = top(&job.bucket, destination);
     let mut directory = unless_missing(client.directory(&path).await).about(&path)?;
     if directory.is_none() && !job.options.dry_run {
         client.mkdir_all_with(&path, Some(client.own_attributes(0o755))).await.about(&path)?;
@@ -128,6 +127,12 @@ pub(super) async fn run(job: &Arc<BucketSyncJob>, destination: &ClusterPath) -> 
         job.summary.lock().same_files = 0;
     }
     Ok(())
+}
+
+/// Returns the directory that receives the objects. A trailing `/` makes `destination` its parent.
+pub(super) fn top(source: &eggs_cloud::Bucket, destination: &ClusterPath) -> ClusterPath {
+    let is_into = destination.means_directory() && !destination.is_root();
+    if is_into { destination.join(source.address().name().as_bytes()) } else { destination.clone() }
 }
 
 impl Visitor for BucketImport {
@@ -191,7 +196,8 @@ impl Visitor for BucketImport {
             let is_in_bucket = in_bucket.is_some();
             let key = format!("{}{}/", node.key, String::from_utf8_lossy(&name));
             self.has_entries.fetch_or(is_in_bucket, Relaxed);
-            if !is_in_bucket && !job.options.delete || job.options.leaves_out(&node.below, &name, true) {
+            let may_remove = || job.options.delete && !job.options.protects(&node.below, &name, true);
+            if !is_in_bucket && !may_remove() || job.options.leaves_out(&node.below, &name, true) {
                 continue;
             }
             if is_in_bucket && job.run.is_refused(self.check(&name, &key))? {
@@ -302,6 +308,7 @@ impl BucketImport {
         let Some(MergeItem::Object(listed)) = object else {
             if let (true, Some(MergeItem::File(target, _)), Some(directory)) =
                 (job.options.delete, file, node.directory.clone())
+                && !job.options.protects(&node.below, &name, false)
             {
                 let has_folder_blob = objects.folder_blobs.contains(&name);
                 self.removals.lock().push(ImportRemoval {

@@ -166,7 +166,7 @@ impl Visitor for Sender {
                 placeholders::is_uploads(&name, true) && self.export.is_some() && self.earlier.is_none();
             let now = now.filter(|_| !has_parts);
             let is_unchanged = now == known && now.is_some_and(|same| unchanged.contains(&same));
-            if (now.is_some() || may_remove)
+            if (now.is_some() || may_remove && !job.options.protects(&node.below, &name, true))
                 && !is_unchanged
                 && (has_parts || !job.options.leaves_out(&node.below, &name, true))
                 && let Some(key) =
@@ -258,7 +258,9 @@ impl Sender {
     ) -> Result {
         let job = &self.job;
         self.has_entries.fetch_or(now.is_some(), Relaxed);
-        if job.options.leaves_out(&node.below, &name, false) {
+        if job.options.leaves_out(&node.below, &name, false)
+            || now.is_none() && job.options.protects(&node.below, &name, false)
+        {
             return Ok(());
         }
         if source.placeholders.contains(&name) {

@@ -63,19 +63,26 @@ pub(crate) fn is_taken(path: &Path) -> bool {
 /// Returns, for each name, whether `directory` would treat it as one of the names before it. The names are
 /// tried in a temporary subdirectory. If `directory` does not exist, its nearest ancestor is used.
 pub(crate) fn find_repeats(directory: &Path, names: &[&[u8]]) -> io::Result<Vec<bool>> {
+    probe(directory, |probe| {
+        let is_repeat = |name: &&[u8]| {
+            let created = File::create_new(probe.join(OsStr::from_bytes(name)));
+            created.is_err_and(|error| error.kind() == io::ErrorKind::AlreadyExists)
+        };
+        names.iter().map(is_repeat).collect()
+    })
+}
+
+/// Calls `test` with a temporary subdirectory of `directory`, or of its nearest ancestor that exists.
+pub(super) fn probe<T>(directory: &Path, test: impl FnOnce(&Path) -> T) -> io::Result<T> {
     let mut ancestors = directory.ancestors().filter_map(|path| ShortPath::to(path).ok());
     let nearest = ancestors.find(|short| short.path().is_dir());
     let directory = nearest.as_ref().map_or(Path::new("."), ShortPath::path);
     leaving_attributes(directory, || {
         let probe = temporary_name(directory);
         make_directory(&probe)?;
-        let is_repeat = |name: &&[u8]| {
-            let created = File::create_new(probe.join(OsStr::from_bytes(name)));
-            created.is_err_and(|error| error.kind() == io::ErrorKind::AlreadyExists)
-        };
-        let repeats = names.iter().map(is_repeat).collect();
+        let result = test(&probe);
         fs::remove_dir_all(&probe)?;
-        Ok(repeats)
+        Ok(result)
     })
 }
 

@@ -5,9 +5,11 @@ use std::collections::{HashMap, HashSet};
 use std::fs::File;
 use std::hash::{BuildHasher as _, Hash, RandomState};
 use std::io::Read as _;
+use std::ops::Range;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+use std::time::UNIX_EPOCH;
 
 use eggs_client::{Metadata, file_time};
 use eggs_proto::{Device, InodeId, InodeType, SpecialFile, Time};
@@ -19,9 +21,12 @@ use crate::xattrs::{self, MirroredXattrs, Xattrs};
 
 const READ_BYTES: usize = 1 << 20;
 const SECOND: i64 = 1_000_000_000;
+const DAY: i64 = 24 * 3600 * SECOND;
 /// Timestamp granularities in nanoseconds, in order: FAT, old and remote file systems, exFAT, some remote
 /// file systems, UDF, NTFS. Each step divides all earlier ones.
 const TIME_STEPS: [i64; 6] = [2 * SECOND, SECOND, 10_000_000, 1_000_000, 1_000, 100];
+/// The earliest time that FAT and exFAT can store, in any time zone. They replace earlier times with it.
+const FAT_FIRST_TIME: Range<i64> = (3652 - 1) * DAY..(3652 + 1) * DAY;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum SyncEntryKind {
@@ -111,8 +116,10 @@ impl SyncEntryState {
     fn rounded(&self, step: i64) -> [Time; 2] {
         let time = self.mtime.0.cast_signed();
         let down = time.wrapping_sub(time.rem_euclid(step));
-        [down, if down == time { down } else { down.wrapping_add(step) }]
-            .map(|time| Time(time.cast_unsigned()))
+        let up = if down == time { down } else { down.wrapping_add(step) };
+        // Zero means "unset", so the first instant of 1970 has another representation.
+        let zero = if self.mtime.is_unset() { self.mtime } else { file_time(UNIX_EPOCH) };
+        [down, up].map(|time| if time == 0 { zero } else { Time(time.cast_unsigned()) })
     }
 
     pub(crate) fn is_link(&self) -> bool {
@@ -162,6 +169,8 @@ pub(crate) enum SyncDifference {
 #[derive(Hash)]
 enum SyncMatchKey {
     Time(Time),
+    /// The time is within [`FAT_FIRST_TIME`].
+    FatFirstTime,
     Crc(u32),
     Etag(String),
     AnyEtag,
@@ -191,6 +200,11 @@ pub(crate) struct Fingerprints {
     /// The files in the cluster, keyed by a hash of name and size. Filled only if they are checked for
     /// damage.
     versions: HashMap<u64, InodeId>,
+    /// The entries that had another spelling. Such an entry may be the copy of a different source entry,
+    /// which collided with the present one, so its size and time prove nothing.
+    respelled: HashSet<u64>,
+    /// Whether the same applies to the whole directory.
+    is_below_respelled: bool,
 }
 
 impl Fingerprints {
@@ -202,6 +216,23 @@ impl Fingerprints {
         Fingerprints { mirrored, ..self }
     }
 
+    pub(crate) fn below_respelled(self, is_below_respelled: bool) -> Fingerprints {
+        Fingerprints { is_below_respelled, ..self }
+    }
+
+    pub(crate) fn note_respelled(&mut self, name: &[u8]) {
+        self.respelled.insert(self.hasher.hash_one(name));
+    }
+
+    pub(crate) fn is_respelled(&self, name: &[u8]) -> bool {
+        !self.respelled.is_empty() && self.respelled.contains(&self.hasher.hash_one(name))
+    }
+
+    /// Returns whether the directory's file system appears to round times.
+    pub(crate) fn rounds_times(&self) -> bool {
+        self.time_step > 1
+    }
+
     pub(crate) fn add(&mut self, name: &[u8], state: &SyncEntryState) {
         let names = if state.is_directory() { &mut self.directories } else { &mut self.others };
         names.insert(self.hasher.hash_one(name));
@@ -209,10 +240,10 @@ impl Fingerprints {
         self.has_crcs |= state.crc.is_some();
         let any = self.compares_contents.then_some(SyncMatchKey::Any);
         let file = (self.mirrored == MirroredXattrs::All).then_some(SyncMatchKey::File(state.file));
-        for stamp in [Some(SyncMatchKey::Time(state.mtime)), state.crc.map(SyncMatchKey::Crc), any, file]
-            .into_iter()
-            .flatten()
-        {
+        let time = Some(SyncMatchKey::Time(state.mtime));
+        let first =
+            FAT_FIRST_TIME.contains(&state.mtime.0.cast_signed()).then_some(SyncMatchKey::FatFirstTime);
+        for stamp in [time, first, state.crc.map(SyncMatchKey::Crc), any, file].into_iter().flatten() {
             self.contents.insert(self.contents_of(name, state, &stamp));
         }
         for stamp in
@@ -277,17 +308,32 @@ impl Fingerprints {
         source.rounded(step).into_iter().any(|time| self.has(name, source, &SyncMatchKey::Time(time)))
     }
 
+    /// Returns whether the destination's time is the source's time as some file system would store it.
+    fn has_similar_time(&self, name: &[u8], source: &SyncEntryState) -> bool {
+        let is_before_fat = self.rounds_times() && source.mtime.0.cast_signed() < FAT_FIRST_TIME.end;
+        TIME_STEPS.into_iter().chain([1]).any(|step| self.has_time(name, source, step))
+            || is_before_fat && self.has(name, source, &SyncMatchKey::FatFirstTime)
+    }
+
+    /// Returns whether the destination's time shows that its file is a copy of this version of the source. A
+    /// time that was rounded to seconds does not, because a file can be edited, copied and edited again
+    /// within one second.
+    fn has_conclusive_time(&self, name: &[u8], source: &SyncEntryState) -> bool {
+        let step = if self.time_step < SECOND { self.time_step } else { 1 };
+        !self.is_below_respelled && !self.is_respelled(name) && self.has_time(name, source, step)
+    }
+
     /// Returns whether the destination has a file with this name and size whose contents must be compared
     /// with the source. Unless checksums were requested, this is true only for a local file whose
-    /// modification time is a rounded form of the source's, although its file system does not appear to round
-    /// that coarsely.
+    /// modification time is similar to the source's, but not conclusive.
     pub(crate) fn may_be_same(&self, name: &[u8], source: &SyncEntryState) -> bool {
-        let has_time = |step| self.has_time(name, source, step);
         source.kind.has_contents()
             && if self.compares_contents {
                 self.has(name, source, &SyncMatchKey::Any)
             } else {
-                !self.has_crcs && !has_time(self.time_step) && TIME_STEPS.into_iter().any(has_time)
+                !self.has_crcs
+                    && !self.has_conclusive_time(name, source)
+                    && self.has_similar_time(name, source)
             }
     }
 
@@ -306,12 +352,11 @@ impl Fingerprints {
     /// their own CRC.
     fn has_other_etag(&self, name: &[u8], source: &SyncEntryState) -> bool {
         let has_any = self.has(name, source, &SyncMatchKey::AnyEtag);
-        let mut steps = TIME_STEPS.into_iter().chain([self.time_step]);
         // A local disk may not store ETags. If a local destination lacks an ETag, modification times are
         // compared instead. If a local source lacks one, the ETag comparison is skipped.
         match source.etag() {
             Some(etag) if has_any => !self.has(name, source, &SyncMatchKey::Etag(etag)),
-            Some(_) => self.has_crcs || !steps.any(|step| self.has_time(name, source, step)),
+            Some(_) => self.has_crcs || !self.has_similar_time(name, source),
             None => has_any && source.crc.is_some(),
         }
     }
@@ -459,13 +504,25 @@ mod tests {
                     "{time_step} {later}"
                 );
             }
-            assert!(!there.may_be_same(b"a", &at(time + 1)), "the file is not read");
+            assert!(!there.may_be_same(b"a", &at(time)), "the file is not read");
+            assert_eq!(there.may_be_same(b"a", &at(time + 1)), time_step >= SECOND);
             // Another file shows that the file system keeps finer times.
             there.add(b"b", &at(1));
             assert_eq!(there.difference(b"a", &at(time + 1), None), SyncDifference::Contents);
             assert!(
                 there.may_be_same(b"a", &at(time + 1)) && !there.may_be_same(b"a", &at(time + 2 * SECOND))
             );
+        }
+    }
+
+    #[test]
+    fn contents_are_compared_if_fat_cannot_store_the_time() {
+        let at = |time: i64| file(3, time.cast_unsigned());
+        let mut there = Fingerprints::new(true, false);
+        // 1980-01-01 00:00 in a time zone east of Greenwich.
+        there.add(b"a", &SyncEntryState { time_step: SECOND, ..at((315_532_800 - 3600) * SECOND) });
+        for (time, is_compared) in [(1, true), (-DAY, true), (4000 * DAY, false)] {
+            assert_eq!(there.may_be_same(b"a", &at(time)), is_compared, "{time}");
         }
     }
 

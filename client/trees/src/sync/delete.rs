@@ -14,13 +14,17 @@ use crate::walk::{self, Entered, Visitor};
 use crate::{Result, SyncChange, TreePath};
 
 /// Reports what [`remove`] would remove.
-pub(crate) fn plan(syncer: &SyncTree, removals: &[SyncRemoval]) -> Result {
-    for SyncRemoval { path, files, directories, .. } in removals {
+pub(crate) async fn plan(syncer: &Arc<SyncTree>, removals: &[SyncRemoval]) -> Result {
+    for SyncRemoval { to, path, files, directories, .. } in removals {
         for (names, is_directory) in [(files, false), (directories, true)] {
             for name in names {
                 syncer.planned(SyncChange::Remove, path, name, is_directory)?;
             }
             syncer.summary.lock().removed += names.len() as u64;
+        }
+        // A pattern may match only inside these directories, and must not be reported as matching nothing.
+        for name in directories.iter().filter(|_| !syncer.options.exclude.is_empty()) {
+            remove_except_kept(syncer, to, path, name.clone()).await?;
         }
     }
     Ok(())
@@ -43,17 +47,21 @@ pub(crate) async fn remove(syncer: &Arc<SyncTree>, removals: Vec<SyncRemoval>) -
                 || syncer.is_rollback && rollback::has_settings(run.client(), &to, &name).await?;
             let whole = !may_keep_some && copier.remove_whole(&to, &name).await?;
             if !whole {
-                let above = to.clone();
-                let path = path.join(&name);
-                let directory = SyncRemovalDirectory { above, path, name, kept: false };
-                let visitor = Arc::new(RemoveExcept(syncer.clone()));
-                run.is_refused(walk::visit(visitor, vec![directory], run).await)?;
+                remove_except_kept(syncer, &to, &path, name).await?;
             }
             syncer.summary.lock().removed += 1;
         }
         copier.finish(&to, &state).await?;
     }
     Ok(())
+}
+
+/// Removes the directory `name` of `to` with [`RemoveExcept`].
+async fn remove_except_kept(syncer: &Arc<SyncTree>, to: &WriteEnd, above: &TreePath, name: Bytes) -> Result {
+    let run = &syncer.copier.transfer.run;
+    let directory = SyncRemovalDirectory { above: to.clone(), path: above.join(&name), name, kept: false };
+    let visitor = Arc::new(RemoveExcept(syncer.clone()));
+    run.is_refused(walk::visit(visitor, vec![directory], run).await).map(drop)
 }
 
 /// Drops the names that the source has again from a removal. Copying may take hours, and some programs replace
@@ -80,7 +88,7 @@ async fn spare_returned_names(syncer: &SyncTree, removal: &mut SyncRemoval) -> R
 }
 
 /// A visitor that removes a directory, except for excluded entries, entries that a rollback must preserve,
-/// and the directories that contain them.
+/// and the directories that contain them. In a dry run, it only matches the patterns.
 struct RemoveExcept(Arc<SyncTree>);
 
 struct SyncRemovalDirectory {
@@ -101,8 +109,12 @@ impl Visitor for RemoveExcept {
         let copier = &self.0.copier;
         let to = copier.open_destination(&node.above.below(&node.name), None).await?;
         let Some(mut reader) = copier.read(&to) else { return Ok(()) };
-        copier.make_writable(&to)?;
-        node.kept = self.0.is_rollback && rollback::keeps_directory(&copier.transfer.run, &to).await?;
+        let is_dry_run = self.0.options.dry_run;
+        if !is_dry_run {
+            copier.make_writable(&to)?;
+        }
+        node.kept =
+            is_dry_run || self.0.is_rollback && rollback::keeps_directory(&copier.transfer.run, &to).await?;
         while let Some(page) = reader.next().await? {
             entered.broken |= page.broken;
             let mut files = Vec::new();
@@ -121,7 +133,9 @@ impl Visitor for RemoveExcept {
                     files.push(item.name);
                 }
             }
-            entered.broken |= copier.remove_files(&to, files).await?;
+            if !is_dry_run {
+                entered.broken |= copier.remove_files(&to, files).await?;
+            }
         }
         Ok(())
     }

@@ -53,34 +53,40 @@ impl Location {
         }
     }
 
+    /// Returns whether this location was typed with a trailing `/`, and so is the parent of the destination.
+    pub(crate) fn is_parent(&self) -> bool {
+        match self {
+            Location::Local(path) => path.as_os_str().as_bytes().ends_with(b"/"),
+            Location::Cluster(path) => path.means_directory() && !path.is_root(),
+        }
+    }
+
     /// Returns the destination directory for `source`. If this location was typed with a trailing `/`, the
     /// result is its subdirectory with the source's name.
     pub(crate) fn for_source(&self, source: &Location) -> Result<Location> {
         Ok(match self {
-            Location::Local(path) if path.as_os_str().as_bytes().ends_with(b"/") => {
+            Location::Local(path) if self.is_parent() => {
                 Location::Local(path.join(OsStr::from_bytes(&source.name()?)))
             }
             // Follow an explicitly named link.
             Location::Local(path) => Location::Local(path.canonicalize().unwrap_or_else(|_| path.clone())),
-            Location::Cluster(path) if path.means_directory() && !path.is_root() => {
-                Location::Cluster(path.join(&source.name()?))
-            }
+            Location::Cluster(path) if self.is_parent() => Location::Cluster(path.join(&source.name()?)),
             Location::Cluster(_) => self.clone(),
         })
     }
 
-    /// Returns whether this directory exists and has an entry with this name.
-    pub(crate) async fn has(&self, view: &View, name: &str) -> Result<bool> {
+    /// Returns whether this directory exists and has an entry at this relative path.
+    pub(crate) async fn has(&self, view: &View, below: &str) -> Result<bool> {
         match self {
             Location::Local(directory) => {
-                let path = directory.join(name);
+                let path = directory.join(below);
                 match path.symlink_metadata() {
                     Err(error) if matches!(error.kind(), NotFound | NotADirectory) => Ok(false),
                     found => found.map(|_| true).about(path.display()),
                 }
             }
             Location::Cluster(directory) => {
-                let path = directory.join(name.as_bytes());
+                let path = directory.join(below.as_bytes());
                 match view.stat(&path).await {
                     Err(error) if is_absent(error.refusal()) => Ok(false),
                     found => found.map(|_| true).about(&path),

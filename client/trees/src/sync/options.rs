@@ -35,6 +35,7 @@ options! {
     without setters {
         exclude: PatternSet,
         include: PatternSet,
+        protect: PatternSet,
     }
 }
 
@@ -81,8 +82,16 @@ impl SyncOptions {
         is_excluded && !is_included
     }
 
+    /// Returns whether an entry of the destination must not be removed, because an exclusion may refer to it
+    /// or to one of its ancestors ([`patterns::prefixes`]).
+    pub(crate) fn protects(&self, above: &TreePath, name: &[u8], is_directory: bool) -> bool {
+        !self.protect.is_empty()
+            && (self.protect.selects(above, name, is_directory)
+                || any_directory(&above.to_bytes(), |above, name| self.protect.selects(above, name, true)))
+    }
+
     /// Returns the options for one sync, whose patterns know its paths and have not matched yet. `either_has`
-    /// returns whether the top of the source or the destination has an entry with a given name.
+    /// returns whether the source or the destination has an entry at a relative path.
     pub(crate) async fn prepared<F>(
         &self,
         prefixes: &TopPrefixes,
@@ -92,7 +101,8 @@ impl SyncOptions {
         F: Future<Output = Result<bool>>,
     {
         let mut options = self.clone();
-        prefixes.prepare(options.exclude.patterns_mut(), &either_has).await?;
+        let protecting = prefixes.prepare(options.exclude.patterns_mut(), &either_has).await?;
+        *options.protect.patterns_mut() = protecting;
         prefixes.prepare(options.include.patterns_mut(), &either_has).await?;
         Ok(options)
     }
@@ -114,11 +124,16 @@ impl SyncOptions {
 
     /// Returns whether the directory at this relative path, or one of its ancestors, is excluded.
     pub(crate) fn leaves_out_path(&self, path: &Path) -> bool {
-        let mut above = TreePath::from(&ClusterPath::root());
-        path.iter().any(|name| {
-            let is_left_out = self.leaves_out(&above, name.as_bytes(), true);
-            above = above.join(name.as_bytes());
-            is_left_out
-        })
+        any_directory(path.as_os_str().as_bytes(), |above, name| self.leaves_out(above, name, true))
     }
+}
+
+/// Returns whether `test` holds for any component of `path`. It is called with the parent and the name.
+fn any_directory(path: &[u8], test: impl Fn(&TreePath, &[u8]) -> bool) -> bool {
+    let mut above = TreePath::from(&ClusterPath::root());
+    path.split(|&byte| byte == b'/').filter(|name| !name.is_empty()).any(|name| {
+        let holds = test(&above, name);
+        above = above.join(name);
+        holds
+    })
 }

@@ -33,9 +33,9 @@ const CLASSES: [(&str, &str); 7] = [
 /// A pattern that contains another `/` matches the path relative to the source, and any other pattern matches
 /// names.
 ///
-/// A path can also begin with `./`. It can begin with the source's name or path too, unless the source or the
-/// destination has an entry with the pattern's first name. Only the source's absolute path can be followed by
-/// nothing but wildcards. Blanks are part of the pattern.
+/// A path can also begin with `./`, or with the name or path of the source or the destination. If either of
+/// them contains an entry with that name or path, the pattern excludes what is below that entry, and its
+/// other meaning only prevents removal. Blanks are part of the pattern.
 #[derive(Debug, Clone)]
 pub struct SyncPattern {
     text: String,
@@ -89,7 +89,8 @@ fn other_spellings(text: &str) -> Vec<String> {
     }
     // rsync's spelling for a directory and everything in it.
     if let Some(directory) = text.strip_suffix("/***") {
-        spellings.extend([format!("/{directory}/"), format!("/{directory}/**")]);
+        let depth = if directory.contains('/') { "" } else { "**/" };
+        spellings.extend([format!("{directory}/"), format!("{depth}{directory}/**")]);
     }
     spellings.extend(text.strip_prefix(IN_CLUSTER).filter(|path| path.starts_with('/')).map(str::to_owned));
     spellings.retain(|spelling| spelling != text);
@@ -179,6 +180,8 @@ mod tests {
             ("a/cache", "b/a/cache", false),
             ("**/a/cache", "b/a/cache", true),
             ("cache/***", "cache", true),
+            ("cache/***", "a/cache", true),
+            ("/cache/***", "a/cache", false),
             ("cache ", "cache", false),
             ("* ", "cache", false),
             ("*.tmp ", "a.tmp", false),

@@ -5,7 +5,7 @@ use std::os::unix::ffi::OsStrExt as _;
 
 use bytes::Bytes;
 
-use super::compare::{SyncDifference, SyncEntryState};
+use super::compare::SyncEntryState;
 use super::ends::{SyncItem, WriteEnd};
 use super::visit::{DirectoryComparison, SyncDirectory, SyncTree};
 use crate::local::ShortPath;
@@ -59,12 +59,9 @@ impl SyncTree {
                 let found = short.path().symlink_metadata().about(path.display())?;
                 let state = SyncEntryState::local(&found, xattrs::of_local(short.path()).0);
                 comparison.there.add(&item.name, &state);
-                let is_reported_later = match comparison.there.difference(&item.name, &item.state, None) {
-                    SyncDifference::None => false,
-                    SyncDifference::Missing => true,
-                    SyncDifference::Attributes | SyncDifference::Contents => !item.is_directory(),
-                };
-                if !is_reported_later {
+                comparison.there.note_respelled(&item.name);
+                // Files and new directories are reported when they are compared.
+                if item.is_directory() && state.is_directory() {
                     self.planned(SyncChange::Update, &node.path, &item.name, item.is_directory())?;
                 }
             }

@@ -4,6 +4,7 @@
 use std::collections::HashSet;
 use std::hash::BuildHasher as _;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use bytes::Bytes;
@@ -21,7 +22,7 @@ use super::{repair, rollback};
 use crate::local::partial::is_partial;
 use crate::transfer::Transfer;
 use crate::walk::{Entered, Visitor};
-use crate::{About, Event, Result, SyncChange, Synced, TreePath, local, placeholders};
+use crate::{About, Error, Event, Result, SyncChange, Synced, TreePath, local, placeholders};
 
 pub(crate) struct SyncTree {
     pub(crate) options: SyncOptions,
@@ -30,6 +31,8 @@ pub(crate) struct SyncTree {
     pub(crate) device: Option<u64>,
     /// The top of the destination, if it is local.
     pub(crate) local_destination: Option<PathBuf>,
+    /// Whether the local destination stores no permissions, once a dry run has had to find out.
+    pub(crate) ignores_permissions: OnceLock<bool>,
     /// Set if entries of the source can be moved during the walk.
     pub(crate) moves: Option<SourceMoveCheck>,
     /// Whether the source is the destination's own history.
@@ -65,6 +68,8 @@ pub(crate) struct SyncDirectory {
     pub(crate) is_same: bool,
     /// The directory that the earlier sync ([`PreviousSync`]) left as the copy under this name.
     pub(crate) copy: Option<InodeId>,
+    /// Whether the copy of this directory or of an ancestor had another spelling before this sync.
+    pub(crate) is_respelled: bool,
 }
 
 /// The entries to remove from one destination directory.
@@ -126,9 +131,35 @@ impl SyncTree {
 
     /// Returns whether the destination's entry with this name must be left untouched, whatever the source
     /// contains.
-    pub(crate) fn keeps(&self, to: &WriteEnd, above: &TreePath, name: &[u8], is_directory: bool) -> bool {
+    fn ignores(&self, to: &WriteEnd, above: &TreePath, name: &[u8], is_directory: bool) -> bool {
         self.options.leaves_out(above, name, is_directory)
             || is_directory && matches!(to.below(name), WriteEnd::Local(path) if self.is_elsewhere(&path))
+    }
+
+    /// Returns whether the destination's entry with this name must be neither removed nor renamed.
+    pub(crate) fn keeps(&self, to: &WriteEnd, above: &TreePath, name: &[u8], is_directory: bool) -> bool {
+        self.ignores(to, above, name, is_directory) || self.options.protects(above, name, is_directory)
+    }
+
+    /// Fails if the destination has an entry of another kind with this name, which must not be removed.
+    fn check_not_blocked(
+        &self,
+        above: &TreePath,
+        comparison: &DirectoryComparison,
+        item: &SyncItem,
+    ) -> Result {
+        let DirectoryComparison { to, there, .. } = comparison;
+        let is_directory = !item.state.is_directory();
+        if !there.has_entry(&item.name, is_directory) || !self.keeps(to, above, &item.name, is_directory) {
+            return Ok(());
+        }
+        let kind = if is_directory { "directory" } else { "file" };
+        let why = format!("not copied: the destination has an excluded {kind} with this name");
+        Err(match to.below(&item.name) {
+            WriteEnd::Local(path) => Error::refused(path.display(), why),
+            WriteEnd::Cluster(_, path) | WriteEnd::Named(_, path) => Error::refused(path, why),
+            WriteEnd::Nothing => Error::refused(above.join(&item.name), why),
+        })
     }
 
     /// Returns whether the destination has an entry of another kind with this name, which must be removed
@@ -141,6 +172,15 @@ impl SyncTree {
             self.in_the_way.store(true, Relaxed);
         }
         waits && !self.options.dry_run
+    }
+
+    /// Returns whether this is a dry run to a drive that stores no permissions. A real run learns this by
+    /// setting them. Such drives also round times, so no other destination is probed.
+    fn would_drop_attributes(&self, to: &WriteEnd, there: &Fingerprints) -> bool {
+        let WriteEnd::Local(directory) = to else { return false };
+        self.options.dry_run
+            && there.rounds_times()
+            && *self.ignores_permissions.get_or_init(|| local::ignores_permissions(directory))
     }
 
     /// Returns whether a hard link is deferred until another name of its file is found.
@@ -186,6 +226,7 @@ impl SyncTree {
                 state,
                 is_same: false,
                 copy: Some(pair.copy),
+                is_respelled: false,
             });
         }
         Ok(children)
@@ -200,7 +241,7 @@ impl SyncTree {
         known: Option<&KnownDirectoryChanges>,
         item: SyncItem,
     ) -> Result<Option<SyncDirectory>> {
-        if self.keeps(to, &node.path, &item.name, true) {
+        if self.ignores(to, &node.path, &item.name, true) {
             return Ok(None);
         }
         let difference = there.difference(&item.name, &item.state, None);
@@ -229,6 +270,7 @@ impl SyncTree {
             state: item.state,
             is_same,
             copy: pair.map(|pair| pair.copy),
+            is_respelled: node.is_respelled || there.is_respelled(&item.name),
         }))
     }
 
@@ -277,8 +319,14 @@ impl SyncTree {
             {
                 difference = SyncDifference::Contents;
             }
+            if difference == SyncDifference::Attributes && self.would_drop_attributes(to, there) {
+                difference = SyncDifference::None;
+            }
             let (change, list) = match difference {
                 SyncDifference::None => {
+                    if there.is_respelled(&item.name) {
+                        self.planned(SyncChange::Update, &node.path, &item.name, false)?;
+                    }
                     self.summary.lock().same_files += 1;
                     continue;
                 }
@@ -359,7 +407,9 @@ impl SyncTree {
         let DirectoryComparison { to, there, known, .. } = comparison;
         let mut files = Vec::new();
         for item in items {
-            if item.state.is_directory() {
+            if self.copier.transfer.run.is_refused(self.check_not_blocked(&node.path, comparison, &item))? {
+                entered.broken = true;
+            } else if item.state.is_directory() {
                 entered.children.extend(self.child(node, to, there, known.as_ref(), item)?);
             } else if !self.is_planning_removals.load(Relaxed) {
                 files.push(item);
@@ -465,7 +515,7 @@ impl Visitor for SyncTree {
             entered.children = self.changed_children(node, &to, unchanged).await?;
             return Ok(());
         }
-        let there = self.copier.list(&to).await?;
+        let there = self.copier.list(&to).await?.below_respelled(node.is_respelled);
         let mut comparison = DirectoryComparison { to, there, known, source_names: NameSet::default() };
         self.copy_directory(node, &mut comparison, entered).await?;
         if self.options.delete && !entered.broken {

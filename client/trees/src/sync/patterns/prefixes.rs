@@ -1,5 +1,9 @@
 //! Patterns that begin with the path of the synced directory. rsync matches paths that include the source's
 //! name, and restic matches absolute paths.
+//!
+//! `src/cache` can name an entry of the subdirectory `src`, or `cache` at the top of a source named `src`.
+//! The first meaning always applies. The second always prevents removal, but prevents copying only if the
+//! first cannot have been intended. In case of doubt, an entry is therefore copied and not removed.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -14,94 +18,129 @@ pub(crate) struct TopPrefixes(Vec<TopPrefix>);
 
 #[derive(Debug)]
 struct TopPrefix {
-    /// A normalized path with a trailing slash.
+    /// A normalized path.
     path: String,
     kind: PrefixKind,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum PrefixKind {
+    /// A single name, with or without a leading slash. A pattern can begin with it by chance, as `/app/*`
+    /// does if the source is named `app`.
+    Name,
     AbsoluteSource,
-    /// A prefix that a pattern can begin with by chance, as `build/*` does if the source is named `build`.
-    Ambiguous,
+    OtherPath,
+}
+
+/// The meaning that a pattern has without a prefix.
+struct StrippedMeaning<'a> {
+    prefix: &'a TopPrefix,
+    meaning: PatternMeaning,
+    /// Whether only wildcards remain, which match the whole source.
+    is_everything: bool,
+}
+
+impl StrippedMeaning<'_> {
+    /// Returns whether the pattern's text allows this meaning to decide what is copied.
+    fn may_select(&self, is_from_list: bool) -> bool {
+        match self.prefix.kind {
+            // The paths in a `.gitignore` never begin with the name of its directory.
+            PrefixKind::Name => !is_from_list,
+            PrefixKind::AbsoluteSource => true,
+            PrefixKind::OtherPath => !self.is_everything,
+        }
+    }
 }
 
 impl TopPrefixes {
-    pub(crate) fn source(mut self, source: &Location) -> TopPrefixes {
-        if let Location::Local(path) = source {
-            self.add(path, PrefixKind::Ambiguous);
-        }
-        self.add_absolute(source, PrefixKind::AbsoluteSource);
-        let name = source.name().unwrap_or_default();
-        self.source_name(&String::from_utf8_lossy(&name))
+    pub(crate) fn source(self, source: &Location) -> TopPrefixes {
+        self.location(source, PrefixKind::AbsoluteSource)
     }
 
-    pub(crate) fn source_name(mut self, name: &str) -> TopPrefixes {
-        self.add(Path::new(name), PrefixKind::Ambiguous);
-        self.add(&Path::new("/").join(name), PrefixKind::Ambiguous);
+    pub(crate) fn destination(self, destination: &Location) -> TopPrefixes {
+        self.location(destination, PrefixKind::OtherPath)
+    }
+
+    /// Adds the name of the source or the destination.
+    pub(crate) fn name(mut self, name: &str) -> TopPrefixes {
+        self.add(Path::new(name), PrefixKind::Name);
+        self.add(&Path::new("/").join(name), PrefixKind::Name);
         self
     }
 
-    pub(crate) fn destination(mut self, destination: &Location) -> TopPrefixes {
-        self.add_absolute(destination, PrefixKind::Ambiguous);
-        self
-    }
-
-    fn add_absolute(&mut self, end: &Location, kind: PrefixKind) {
+    fn location(mut self, end: &Location, absolute: PrefixKind) -> TopPrefixes {
         match end {
             Location::Local(path) => {
                 let paths = [std::path::absolute(path), path.canonicalize()];
-                paths.into_iter().flatten().for_each(|path| self.add(&path, kind));
+                paths.into_iter().flatten().for_each(|path| self.add(&path, absolute));
+                self.add(path, PrefixKind::OtherPath);
             }
-            Location::Cluster(path) => self.add(Path::new(&*String::from_utf8_lossy(path.as_bytes())), kind),
+            Location::Cluster(path) => {
+                self.add(Path::new(&*String::from_utf8_lossy(path.as_bytes())), absolute);
+            }
         }
+        self.name(&String::from_utf8_lossy(&end.name().unwrap_or_default()))
     }
 
     fn add(&mut self, path: &Path, kind: PrefixKind) {
         let path = normalized(&path.to_string_lossy());
-        if !path.trim_start_matches('/').is_empty() {
-            self.0.push(TopPrefix { path: path + "/", kind });
+        let names = path.trim_start_matches('/');
+        let kind = if names.contains('/') { kind } else { PrefixKind::Name };
+        if !names.is_empty() && self.0.iter().all(|known| known.path != path) {
+            self.0.push(TopPrefix { path, kind });
         }
     }
 
-    /// Returns the meaning that a pattern has without the longest prefix that it begins with. An ambiguous
-    /// prefix is not removed if only wildcards would remain, because they would match the whole source.
-    fn strip(&self, meaning: &PatternMeaning) -> Option<PatternMeaning> {
-        let rests = self.0.iter().filter_map(|prefix| {
-            let rest = meaning.path.strip_prefix(&prefix.path)?;
-            let is_only_wildcards = rest.chars().all(|letter| matches!(letter, '*' | '?' | '/'));
-            (prefix.kind == PrefixKind::AbsoluteSource || !is_only_wildcards).then_some(rest)
+    /// Returns a meaning for each prefix that a pattern begins with, the longest prefix first.
+    fn strip(&self, meaning: &PatternMeaning) -> Vec<StrippedMeaning<'_>> {
+        let stripped = self.0.iter().filter_map(|prefix| {
+            let rest = meaning.path.strip_prefix(&prefix.path).filter(|rest| rest.starts_with('/'))?;
+            let is_everything = rest.chars().all(|letter| matches!(letter, '*' | '?' | '/'));
+            if is_everything && prefix.kind == PrefixKind::Name {
+                return None;
+            }
+            let below = PatternMeaning::parse(rest).ok()?;
+            let meaning = PatternMeaning { of_directories: meaning.of_directories, ..below };
+            Some(StrippedMeaning { prefix, meaning, is_everything })
         });
-        let below = PatternMeaning::parse(&format!("/{}", rests.min_by_key(|rest| rest.len())?)).ok()?;
-        Some(PatternMeaning { of_directories: meaning.of_directories, ..below })
+        let mut stripped: Vec<_> = stripped.collect();
+        stripped.sort_by_key(|stripped| stripped.meaning.path.len());
+        stripped
     }
 
-    /// Prepares patterns for one sync. `either_has` returns whether the top of the source or the destination
-    /// has an entry with a given name. If one has a pattern's first name, the pattern refers to that entry.
+    /// Prepares patterns for one sync. `either_has` returns whether the source or the destination has an
+    /// entry at a relative path. Returns patterns for the meanings that may only prevent removal.
     pub(crate) async fn prepare<F>(
         &self,
         patterns: &mut [SyncPattern],
         either_has: &impl Fn(String) -> F,
-    ) -> Result
+    ) -> Result<Vec<SyncPattern>>
     where
         F: Future<Output = Result<bool>>,
     {
-        let mut is_entry = BTreeMap::from([("..".to_owned(), false)]);
+        let mut is_entry = BTreeMap::new();
+        let mut protecting = Vec::new();
         for pattern in patterns {
             pattern.has_matched = Arc::default();
-            let mut added = Vec::new();
+            let mut selecting = Vec::new();
+            let mut doubtful = Vec::new();
             for meaning in &pattern.meanings {
-                let Some(below) = self.strip(meaning) else { continue };
-                let first = meaning.path.split('/').find(|name| !name.is_empty()).unwrap_or_default();
-                if !is_entry.contains_key(first) {
-                    is_entry.insert(first.to_owned(), either_has(first.to_owned()).await?);
-                }
-                if !is_entry[first] {
-                    added.push(below);
+                for (rank, stripped) in self.strip(meaning).into_iter().enumerate() {
+                    let path = stripped.prefix.path.trim_start_matches('/');
+                    let may_select = rank == 0 && stripped.may_select(pattern.list.is_some());
+                    if may_select && !is_entry.contains_key(path) {
+                        let is_below = path.split('/').all(|name| name != "..");
+                        is_entry.insert(path, is_below && either_has(path.to_owned()).await?);
+                    }
+                    let meanings = if may_select && !is_entry[path] { &mut selecting } else { &mut doubtful };
+                    meanings.push(stripped.meaning);
                 }
             }
-            pattern.meanings.append(&mut added);
+            if !doubtful.is_empty() && !pattern.is_exception {
+                protecting.push(SyncPattern { meanings: doubtful, ..pattern.clone() });
+            }
+            pattern.meanings.append(&mut selecting);
         }
-        Ok(())
+        Ok(protecting)
     }
 }

@@ -30,6 +30,22 @@ fn an_import_replaces_a_file_that_has_lost_data() {
     up.stop();
 }
 
+#[test]
+fn ambiguous_patterns_prevent_removal_at_both_ends() {
+    let cloud = Cloud::start(Software::Minio);
+    let ((up, ctl), url) = (cloud.up_with(&[], &[]), cloud.server.url("p"));
+    ["a/f", "cache/f", "log"].iter().for_each(|name| write(&cloud.path("tree").join(name), name));
+    ctl.ok("sync tree eggs:/a");
+    ctl.ok(&format!("sync eggs:/a {url}"));
+    let sync = "sync --json --delete --exclude a/cache --exclude a/log";
+    ctl.ok("rm -r /a/cache /a/log");
+    assert_eq!(ctl.ok(&format!("{sync} eggs:/a {url}")).json()["removed"], 0);
+    ctl.ok(&format!("sync --delete eggs:/a {url}"));
+    ctl.ok("sync tree eggs:/a");
+    assert_eq!(ctl.ok(&format!("{sync} {url} eggs:/a")).json()["removed"], 0);
+    up.stop();
+}
+
 fn both_ways_through_faults(software: Software) {
     let cloud = Cloud::start(software);
     let ((up, ctl), url, tree) = (cloud.up_with(&[], &[]), cloud.server.url("p/q"), cloud.path("tree"));

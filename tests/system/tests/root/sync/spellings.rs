@@ -1,9 +1,10 @@
 //! Tests for copies onto exFAT, which treats several spellings as one name.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
+use std::fs::{self, File, FileTimes};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::{Duration, UNIX_EPOCH};
 
 use eggs_client::{Client, CreateOptions, Replace};
 use eggs_tests::{Ctl, FileSystem, LoopDrive, Up, rng, rounds, runtime, scratch};
@@ -15,7 +16,7 @@ use super::{Mount, counts, sync};
 
 const COLLIDES: &str = "cannot tell this name from";
 
-/// Empty files that the source has throughout a busy copy. They are not part of the model.
+/// Files that the source has throughout a busy copy. They are not part of the model.
 const UNMOVED: [&str; 2] = ["unmoved", "still/unmoved"];
 
 /// Groups of spellings that exFAT treats as one name. Other file systems also merge some of the groups.
@@ -32,7 +33,8 @@ const SPELLINGS: [&[&str]; 10] = [
     &["\u{65e5}\u{672c}"],
 ];
 
-/// Maps relative paths to the sizes of files, or to `None` for directories. Each file has its own size.
+/// Maps relative paths to the numbers that files contain, or to `None` for directories. Each version of a
+/// file has its own number. All have the same size, and on exFAT many have the same time.
 type Tree = BTreeMap<PathBuf, Option<u64>>;
 
 fn mount_exfat(at: &Path) -> Mount {
@@ -55,8 +57,8 @@ fn read_tree(top: &Path) -> Tree {
                 pending.push(path.clone());
                 tree.insert(path, None);
             } else {
-                let size = fs::read(top.join(&path)).unwrap().len();
-                tree.insert(path, Some(size as u64));
+                let number = fs::read_to_string(top.join(&path)).unwrap().parse().unwrap_or(0);
+                tree.insert(path, Some(number));
             }
         }
     }
@@ -64,11 +66,15 @@ fn read_tree(top: &Path) -> Tree {
 }
 
 fn tree(entries: &[(&str, Option<u64>)]) -> Tree {
-    entries.iter().map(|&(path, size)| (path.into(), size)).collect()
+    entries.iter().map(|&(path, number)| (path.into(), number)).collect()
 }
 
-fn put(ctl: &Ctl, path: &str, size: usize) {
-    ctl.run_with(["put", "-", path], &vec![b'x'; size]).ok();
+fn contents(number: u64) -> String {
+    format!("{number:08}")
+}
+
+fn put(ctl: &Ctl, path: &str, number: u64) {
+    ctl.run_with(["put", "-", path], contents(number).as_bytes()).ok();
 }
 
 #[test]
@@ -103,7 +109,7 @@ fn exfat_copy_follows_renames_and_reports_collisions() {
         assert_eq!(copy("p"), renamed, "{words}");
     }
     ctl.refused("get /p/NOTES /p/Notes usb", &[COLLIDES]);
-    assert_eq!(fs::read(usb.0.join("NOTES")).unwrap().len(), 3);
+    assert_eq!(fs::read_to_string(usb.0.join("NOTES")).unwrap(), contents(3));
     // A source that is not copied does not rename a local file.
     ctl.refused("get /typo/notes /p/holiday/photo usb", &["/typo/notes"]);
     assert!(read_tree(&usb.0).contains_key(Path::new("NOTES")));
@@ -136,14 +142,72 @@ fn exfat_copy_follows_renames_and_reports_collisions() {
         assert_eq!(run(words).code(1).stderr.matches(COLLIDES).count(), 2, "{words}");
     }
     assert_eq!(copy("wide"), tree(&[("Y", None), ("Z", Some(0))]));
+
+    check_files_with_equal_sizes_and_times(&ctl, folder.path());
     up.stop();
+}
+
+/// Syncs files that size and time cannot tell apart on the exFAT drive `usb` in `folder`.
+fn check_files_with_equal_sizes_and_times(ctl: &Ctl, folder: &Path) {
+    let write = |path: &Path, number: u64, time: Duration| {
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, contents(number)).unwrap();
+        let times = FileTimes::new().set_modified(UNIX_EPOCH + time).set_accessed(UNIX_EPOCH + time);
+        File::open(path).unwrap().set_times(times).unwrap();
+    };
+    let source = folder.join("twins");
+    let copy = folder.join("usb/twins");
+    let time = Duration::from_secs(1_600_000_000);
+    for (number, name) in (1..).zip(["\u{c9}", "\u{e9}", "Dir/deep/f", "dir/deep/f"]) {
+        write(&source.join(name), number, time);
+    }
+    write(&source.join("edited"), 5, time + Duration::from_millis(100));
+    write(&source.join("old"), 6, Duration::ZERO);
+    sync(ctl, "twins eggs:/twins");
+    let said = ctl.run(["sync", "eggs:/twins", "usb/twins"]).code(1).stderr;
+    assert!(said.contains(&format!("{COLLIDES} '\u{c9}', because it ignores differences in case")), "{said}");
+    // The drive shows the first day of 1980 for older files, but only once it has been mounted again.
+    write(&copy.join("old"), 6, Duration::from_secs(315_532_800));
+
+    ctl.ok("rm -r /twins/\u{c9} /twins/Dir");
+    write(&source.join("edited"), 7, time + Duration::from_millis(900));
+    sync(ctl, "--exclude * --include edited twins eggs:/twins");
+    let plan = || {
+        let plan = ctl.ok("sync --dry-run eggs:/twins usb/twins").text();
+        let mut changed: Vec<_> = plan.lines().filter_map(|line| line.strip_prefix("~ ")).collect();
+        changed.sort_unstable();
+        changed.join(" ")
+    };
+    assert_eq!(plan(), "dir/ dir/deep/f edited \u{e9}");
+    assert_eq!(counts(&sync(ctl, "eggs:/twins usb/twins")), [3, 1, 0, 0]);
+    let expected = [
+        ("\u{e9}", Some(2)),
+        ("dir", None),
+        ("dir/deep", None),
+        ("dir/deep/f", Some(4)),
+        ("edited", Some(7)),
+        ("old", Some(6)),
+    ];
+    assert_eq!(read_tree(&copy), tree(&expected));
+    assert_eq!(plan(), "");
+
+    // The directory `old` stays for the excluded `OLD`, so the file cannot be copied.
+    fs::remove_file(copy.join("old")).unwrap();
+    fs::create_dir(copy.join("old")).unwrap();
+    ctl.ok("mkdir /twins/OLD");
+    let said = ctl.run("sync --delete --exclude OLD eggs:/twins usb/twins".split(' ')).code(1).stderr;
+    assert!(said.contains("twins/old: "), "{said}");
+
+    std::os::unix::fs::symlink("old", source.join("link")).unwrap();
+    sync(ctl, "--exclude * --include link twins eggs:/links");
+    ctl.refused("sync eggs:/links usb/links", &["link: not copied", "does not accept symbolic links"]);
 }
 
 /// The directory `/p` in the cluster, and its model.
 struct Source {
     client: Client,
     tree: Tree,
-    last_size: u64,
+    last_number: u64,
 }
 
 fn in_cluster(path: &Path) -> String {
@@ -168,7 +232,8 @@ impl Source {
     }
 
     fn random_path(&self, random: &mut ChaCha8Rng) -> PathBuf {
-        let directories = self.tree.iter().filter(|(_, size)| size.is_none()).map(|(path, _)| path.clone());
+        let directories =
+            self.tree.iter().filter(|(_, number)| number.is_none()).map(|(path, _)| path.clone());
         let directory = directories.chain([PathBuf::new()]).choose(random).unwrap();
         directory.join(SPELLINGS.choose(random).unwrap().choose(random).unwrap())
     }
@@ -186,18 +251,22 @@ impl Source {
         if random.random_bool(0.3) {
             self.client.mkdir(in_cluster(&path), None).await.unwrap();
             self.tree.insert(path, None);
-            return;
+        } else {
+            self.write(path).await;
         }
-        self.last_size += 1;
-        let contents = vec![b'x'; self.last_size as usize].into();
+    }
+
+    async fn write(&mut self, path: PathBuf) {
+        self.last_number += 1;
+        let contents = contents(self.last_number).into();
         self.client.put_bytes(in_cluster(&path), contents, &CreateOptions::default()).await.unwrap();
-        self.tree.insert(path, Some(self.last_size));
+        self.tree.insert(path, Some(self.last_number));
     }
 
     async fn remove(&mut self, top: &Path) {
         let removed: Vec<_> = self.tree.extract_if(.., |path, _| path.starts_with(top)).collect();
-        for (path, size) in removed.into_iter().rev() {
-            match size {
+        for (path, number) in removed.into_iter().rev() {
+            match number {
                 Some(_) => self.client.unlink(in_cluster(&path)).await.map(drop).unwrap(),
                 None => self.client.rmdir(in_cluster(&path)).await.map(drop).unwrap(),
             }
@@ -213,8 +282,8 @@ impl Source {
         }
         self.client.rename(in_cluster(&from), in_cluster(&to), Replace::Refuse).await.unwrap();
         let moved: Vec<_> = self.tree.extract_if(.., |path, _| path.starts_with(&from)).collect();
-        for (path, size) in moved {
-            self.tree.insert(to.iter().chain(path.strip_prefix(&from).unwrap()).collect(), size);
+        for (path, number) in moved {
+            self.tree.insert(to.iter().chain(path.strip_prefix(&from).unwrap()).collect(), number);
         }
     }
 
@@ -222,6 +291,11 @@ impl Source {
         for _ in 0..8 {
             self.create(self.random_path(random), random).await;
             self.rename(random).await;
+        }
+        let files = self.tree.iter().filter(|(_, number)| number.is_some()).map(|(path, _)| path.clone());
+        if let Some(edited) = files.choose(random) {
+            self.remove(&edited).await;
+            self.write(edited).await;
         }
         // Replace an entry by one with another spelling, and perhaps of another kind.
         if let Some((old, new)) = self.random_spelling(random) {
@@ -264,16 +338,17 @@ fn check_quiet_copy(ctl: &Ctl, drive: &Path, round: u32, source: &Tree, left_out
             assert!(!is_repeated || synced.json()["copied_files"] == 0);
         } else {
             assert!(synced.stderr.contains(COLLIDES), "{}", synced.stderr);
-            let sizes: BTreeSet<_> = after.values().collect();
-            let current = before.iter().filter(|(path, size)| source.get(*path) == Some(size));
-            current.for_each(|(path, size)| assert!(sizes.contains(size), "{} is lost", path.display()));
+            let numbers: BTreeSet<_> = after.values().collect();
+            let current = before.iter().filter(|(path, number)| source.get(*path) == Some(number));
+            current
+                .for_each(|(path, number)| assert!(numbers.contains(number), "{} is lost", path.display()));
         }
     }
 }
 
 /// Copies a source whose entries are being renamed. A copy that succeeds must have every file somewhere.
 /// Even a copy that fails must have the files that never move.
-fn check_busy_copy(ctl: &Ctl, drive: &Path, round: u32, sizes: &BTreeSet<u64>) {
+fn check_busy_copy(ctl: &Ctl, drive: &Path, round: u32, numbers: &BTreeSet<u64>) {
     fs::create_dir_all(drive.join("copy/still")).unwrap();
     UNMOVED.iter().for_each(|path| fs::write(drive.join("copy").join(path), "").unwrap());
     for (words, name) in [("sync --delete eggs:/p", "copy"), ("get -r /p", &format!("busy-{round}"))] {
@@ -289,7 +364,7 @@ fn check_busy_copy(ctl: &Ctl, drive: &Path, round: u32, sizes: &BTreeSet<u64>) {
         } else {
             drop(outcome.code(0));
             let copied = after.into_values().flatten().collect();
-            assert!(sizes.is_subset(&copied), "missing: {:?}", sizes.difference(&copied));
+            assert!(numbers.is_subset(&copied), "missing: {:?}", numbers.difference(&copied));
         }
     }
 }
@@ -305,19 +380,19 @@ fn random_trees_on_exfat_and_ext4_match_the_model() {
     let mut random = rng("changes");
     let mut renames = rng("renames");
     ctl.ok("mkdir /p");
-    let mut source = Source { client: runtime.block_on(up.client()), tree: Tree::new(), last_size: 0 };
+    let mut source = Source { client: runtime.block_on(up.client()), tree: Tree::new(), last_number: 0 };
     for round in 0..rounds(5) {
         runtime.block_on(source.change(&mut random));
         println!("round {round}: {:?}", source.tree);
         check_quiet_copy(&ctl, &exfat.0, round, &source.tree, &source.colliding());
         check_quiet_copy(&ctl, ext4.path(), round, &source.tree, &[]);
 
-        let sizes = source.tree.values().flatten().copied().collect();
+        let numbers = source.tree.values().flatten().copied().collect();
         let drives = [&exfat.0, ext4.path()];
         ctl.ok("mkdir /p/still");
         UNMOVED.iter().for_each(|path| put(&ctl, &format!("/p/{path}"), 0));
         std::thread::scope(|scope| {
-            let copying = scope.spawn(|| drives.map(|drive| check_busy_copy(&ctl, drive, round, &sizes)));
+            let copying = scope.spawn(|| drives.map(|drive| check_busy_copy(&ctl, drive, round, &numbers)));
             while !copying.is_finished() {
                 runtime.block_on(source.rename(&mut renames));
             }

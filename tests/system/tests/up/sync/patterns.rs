@@ -16,13 +16,17 @@ fn patterns_accept_familiar_spellings_and_warn_if_they_match_nothing() {
     }
     let up = Up::start(&at("data"));
     let ctl = up.ctl().in_folder(folder.path());
-    let planned = |words: &str| {
-        let plan = ctl.ok(&format!("sync --dry-run {words}")).text();
+    let added = |plan: String| {
         let files =
             plan.lines().filter_map(|line| line.strip_prefix("+ ")).filter(|path| !path.ends_with('/'));
         let mut files: Vec<&str> = files.collect();
         files.sort_unstable();
         files.join(" ")
+    };
+    let planned = |words: &str| added(ctl.ok(&format!("sync --dry-run {words}")).text());
+    let planned_with_list = |list: &str, source: &str, destination: &str| {
+        let words = ["sync", "--dry-run", "--exclude-from", "-", source, destination];
+        added(ctl.run_with(words, list.as_bytes()).code(0).text())
     };
 
     let without_cache = "a.log b.tmp deep/cache/y keep.log";
@@ -38,6 +42,9 @@ fn patterns_accept_familiar_spellings_and_warn_if_they_match_nothing() {
         assert_unmatched(pattern, "eggs:/data/d");
     }
     assert_eq!(planned(&format!("--exclude {}/* src eggs:/data/d", at("src").display())), "");
+    // The paths in a list do not begin with the source's name, but can be absolute.
+    let list = format!("src/cache\n/src/*\n/src/a.log\n{}", at("src/deep").display());
+    assert_eq!(planned_with_list(&list, "src", "eggs:/data/d"), "a.log b.tmp cache/x keep.log");
     // If the destination has the first name, a pattern refers to that entry.
     ctl.ok("mkdir -p /other/src");
     assert_unmatched("src/cache", "eggs:/other");
@@ -63,14 +70,42 @@ fn patterns_accept_familiar_spellings_and_warn_if_they_match_nothing() {
     ctl.run_with(from_input, b"one\n[two").code(2).says(&["line 2"]);
     ctl.refused("sync --exclude-from none src eggs:/data/d", &["none", "no such file"]);
 
-    // Each spelling also protects the destination's entries from removal.
+    ctl.ok("sync src eggs:/top");
+    assert_eq!(planned_with_list("/top/*\ntop/cache", "eggs:/top", "new"), planned("eggs:/top new"));
+
+    // Each spelling also protects the destination's entries from removal, whatever else the tree contains.
+    let assert_protected = || {
+        let absolute = at("src/cache");
+        let in_source = ["./cache", "d/cache", "/data/d/cache", "eggs:/data/d/cache"];
+        let in_destination = ["src/cache", "link/cache", absolute.to_str().unwrap()];
+        for pattern in in_source.into_iter().chain(in_destination) {
+            let report = sync(&ctl, &format!("--delete --exclude {pattern} eggs:/data/d link"));
+            assert_eq!(counts(&report)[3], 0, "{pattern}");
+        }
+    };
+    std::os::unix::fs::symlink("src", at("link")).unwrap();
+    ctl.ok("rm /data/d/cache/x");
+    assert_protected();
+    ctl.ok(&format!(
+        "mkdir -p /data/d/d /data/d/src /data/d/link /data/d/data/d /data/d{}",
+        at("src").display()
+    ));
+    assert_protected();
     ctl.ok("rm -r /data/d/cache");
-    for pattern in
-        ["./cache", "d/cache", "/data/d/cache", "eggs:/data/d/cache", at("src/cache").to_str().unwrap()]
-    {
-        let report = sync(&ctl, &format!("--delete --exclude {pattern} eggs:/data/d src"));
-        assert_eq!(counts(&report)[3], 0, "{pattern}");
+    assert_protected();
+
+    // A dry run also finds the matches inside a directory that only the destination has.
+    ctl.ok("sync --dry-run --delete --exclude x eggs:/data/d src");
+    assert!(at("src/cache/x").exists());
+
+    // A file cannot replace an excluded directory.
+    ctl.run_with(["put", "-", "/data/d/cache"], b"file").ok();
+    for words in ["--dry-run --delete", "--delete"] {
+        let said =
+            ctl.run(format!("sync {words} --exclude cache/ eggs:/data/d src").split(' ')).code(1).stderr;
+        assert!(said.contains("src/cache: not copied: the destination has an excluded directory"), "{said}");
     }
+    ctl.ok("rm /data/d/cache");
 
     // If the source has an entry with its own name, a pattern refers to that entry.
     fs::create_dir_all(at("src/src/cache")).unwrap();
