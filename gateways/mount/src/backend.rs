@@ -331,7 +331,7 @@ impl RunningMount {
         found(metadata)
     }
 
-    async fn find(&self, view: View, place: &NameInDir) -> Result<InodeInfo, MountCallError> {
+    pub(crate) async fn find(&self, view: View, place: &NameInDir) -> Result<InodeInfo, MountCallError> {
         if view == View::Dead {
             return dead::lookup(&self.cluster.client, place).await;
         }

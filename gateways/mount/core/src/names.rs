@@ -65,7 +65,7 @@ pub use following::OpenVersion;
 use listing::DirHandleListing;
 use listing_cache::LargeListingCache;
 use locked::Locked;
-pub use locked::{BelievedDirectory, Doubted, Lockable};
+pub use locked::{BelievedName, Doubted, Lockable};
 use lookup_open::ThreadLookup;
 use moved::RemoteRenameTracker;
 use nodes::Nodes;

@@ -1,13 +1,14 @@
 //! Invalidates the names that the kernel has cached, after the cluster has granted a lock (MT-14).
 //!
 //! A kernel with `FUSE_HAS_EXPIRE_ONLY` is told to look each name up again. An older kernel can only forget a
-//! name, which would take a directory away from the programs and mounts in it. On such a kernel, the mount
-//! looks the directories up itself, and the kernel forgets only the ones that have lost their names. The
-//! kernel's own lookup would have done the same to them.
+//! name, which would detach the mounts on it, and take a directory away from the programs in it. On such a
+//! kernel, the mount looks the names up itself, and the kernel forgets only those that no longer lead to their
+//! nodes. The kernel's own lookup would have done the same to them.
 
 use std::time::Duration;
 
-use eggs_mount_core::names::{BelievedDirectory, Doubted};
+use eggs_mount_core::View;
+use eggs_mount_core::names::{BelievedName, Doubted};
 use futures_util::stream::{self, StreamExt as _};
 use tokio::time::{Instant, timeout_at};
 
@@ -15,7 +16,7 @@ use crate::backend::errors::{MountCallError, is_transient};
 use crate::dispatch::RunningMount;
 use crate::kernel::notices::Invalidation;
 
-/// The number of directories that are looked up concurrently.
+/// The number of names that are looked up concurrently.
 const LOOKUPS_MAX: usize = 32;
 
 impl RunningMount {
@@ -23,10 +24,10 @@ impl RunningMount {
     /// kernel caches names anyway (MT-8).
     pub(super) async fn expire_names(&self) -> Result<(), MountCallError> {
         let _turn = self.locks().expiring.lock().await;
-        let (invalidations, directories, believed) = self.doubt_names();
+        let (invalidations, to_check, believed) = self.doubt_names();
         let deadline = Instant::now() + believed.min(self.locks().grace);
         self.invalidate(invalidations, deadline).await;
-        let lookups = stream::iter(directories).map(|directory| self.check_directory(directory));
+        let lookups = stream::iter(to_check).map(|name| self.check_name(name));
         let mut checked = lookups.buffer_unordered(LOOKUPS_MAX).ready_chunks(LOOKUPS_MAX);
         while let Ok(Some(results)) = timeout_at(deadline, checked.next()).await {
             self.invalidate(results.into_iter().collect::<Result<_, _>>()?, deadline).await;
@@ -34,39 +35,33 @@ impl RunningMount {
         Ok(())
     }
 
-    /// Returns the invalidations that can be sent immediately, the directories that must be looked up first,
-    /// and how long the kernel caches names.
-    fn doubt_names(&self) -> (Vec<Invalidation>, Vec<BelievedDirectory>, Duration) {
+    /// Returns the invalidations that can be sent immediately, the names that must be looked up first, and how
+    /// long the kernel caches names.
+    fn doubt_names(&self) -> (Vec<Invalidation>, Vec<BelievedName>, Duration) {
         let mut names = self.names();
         let (all, believed) = names.doubt_all();
         let mut invalidations = Vec::new();
-        let mut directories = Vec::new();
+        let mut to_check = Vec::new();
         for doubted in all {
-            match doubted {
-                Doubted { parent, name, .. } if self.notices.can_expire_names() => {
-                    invalidations.push(Invalidation::Expire { parent, name });
-                }
-                Doubted { parent, name, is_directory: false } => {
-                    invalidations.push(Invalidation::Forget { parent, name });
-                }
-                directory => directories.extend(names.keep_believing(&directory)),
+            if self.notices.can_expire_names() {
+                let Doubted { parent, name, .. } = doubted;
+                invalidations.push(Invalidation::Expire { parent, name });
+            } else {
+                to_check.extend(names.keep_believing(&doubted));
             }
         }
-        (invalidations, directories, believed)
+        (invalidations, to_check, believed)
     }
 
-    async fn check_directory(&self, directory: BelievedDirectory) -> Result<Invalidation, MountCallError> {
-        let place = &directory.place;
-        let has_name = match self.cluster.directory(place.directory)?.lookup(&place.name).await {
-            Err(error) if is_transient(&error) => return Err(error.into()),
-            found => found.is_ok_and(|found| found.inode == directory.inode),
+    async fn check_name(&self, name: BelievedName) -> Result<Invalidation, MountCallError> {
+        let found = match self.find(View::Now, &name.place).await {
+            Err(MountCallError::Cluster(error)) if is_transient(&error) => return Err(error.into()),
+            found => found.ok(),
         };
-        // Invalidate only the attributes if this mount has meanwhile learned that the directory lost its
-        // name. The kernel may then have a valid directory under that name.
-        if has_name || !self.names().is_still_believed(&directory) {
-            return Ok(Invalidation::Attributes(directory.node));
+        if self.names().confirm_name(&name, found) {
+            return Ok(Invalidation::Attributes(name.node));
         }
-        Ok(Invalidation::Forget { parent: directory.parent, name: directory.place.name })
+        Ok(Invalidation::Forget { parent: name.parent, name: name.place.name })
     }
 
     async fn invalidate(&self, invalidations: Vec<Invalidation>, deadline: Instant) {

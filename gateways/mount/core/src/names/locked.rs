@@ -13,7 +13,7 @@ use eggs_proto::InodeId;
 use super::Names;
 use super::dot_eggs::is_special;
 use super::nodes::KernelNode;
-use crate::attributes::View;
+use crate::attributes::{InodeInfo, View};
 use crate::locks::family::Family;
 use crate::numbers::NodeId;
 use crate::request::{HandleId, NameInDir};
@@ -46,14 +46,15 @@ pub struct Doubted {
     pub is_directory: bool,
 }
 
-/// A directory that the kernel has cached under a name, and that the mount must look up on the kernel's
-/// behalf.
+/// A name that the kernel has cached, and that the mount must look up on the kernel's behalf.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct BelievedDirectory {
+pub struct BelievedName {
     pub parent: NodeId,
     pub place: NameInDir,
     pub node: NodeId,
-    pub inode: InodeId,
+    is_directory: bool,
+    /// The mount's change counter before the lookup.
+    asked: u64,
 }
 
 impl KernelNode {
@@ -174,20 +175,34 @@ impl Names {
         (named.into_iter().filter_map(doubt).collect(), believed)
     }
 
-    /// Records that the kernel keeps an invalidated directory cached, so that the next lock grant invalidates
-    /// it again. Returns `None` for the virtual directories of `.eggs`.
-    pub fn keep_believing(&mut self, doubted: &Doubted) -> Option<BelievedDirectory> {
-        let (_, directory) = self.directory(doubted.parent).ok()?;
+    /// Records that the kernel keeps an invalidated name cached, so that the next lock grant invalidates it
+    /// again. Returns `None` for the virtual directories of `.eggs`.
+    pub fn keep_believing(&mut self, doubted: &Doubted) -> Option<BelievedName> {
+        let &Doubted { parent, is_directory, .. } = doubted;
+        let (_, directory) = self.directory(parent).ok()?;
         let place = NameInDir { directory, name: doubted.name.clone() };
         let node = self.nodes.at(View::Now, &place)?;
-        let inode = self.nodes.get(node).map(KernelNode::inode).filter(|&inode| !is_special(inode))?;
+        self.nodes.get(node).filter(|node| !is_special(node.inode()))?;
         self.nodes.named.insert(node);
-        Some(BelievedDirectory { parent: doubted.parent, place, node, inode })
+        Some(BelievedName { parent, place, node, is_directory, asked: self.changes })
     }
 
-    /// Returns whether the directory is still at its cached name: since [`Names::keep_believing`], this mount
-    /// has neither moved or removed it, nor found that another host has.
-    pub fn is_still_believed(&self, directory: &BelievedDirectory) -> bool {
-        self.nodes.at(View::Now, &directory.place) == Some(directory.node)
+    /// Applies the result of a lookup on the kernel's behalf. Returns whether the kernel may keep the name.
+    pub fn confirm_name(&mut self, name: &BelievedName, found: Option<InodeInfo>) -> bool {
+        if self.nodes.at(View::Now, &name.place) != Some(name.node) {
+            // The mount has meanwhile learned that the node lost its name. The kernel may already have
+            // another directory under that name, which programs may be using.
+            return name.is_directory;
+        }
+        let Some((found, node)) = found.zip(self.nodes.get(name.node)) else { return false };
+        // Only a file that is closed can move on to its next version.
+        let may_move_on = !name.is_directory && node.handles == 0;
+        if node.inode() != found.attributes.inode && !may_move_on {
+            return false;
+        }
+        let current = self.seen((View::Now, name.place.clone()), found, name.asked).shown.node;
+        // The kernel does not see this lookup, so it will never release it.
+        self.nodes.forget(current, 1);
+        current == name.node
     }
 }

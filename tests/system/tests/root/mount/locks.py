@@ -8,6 +8,7 @@ import os
 import signal
 import sqlite3
 import struct
+import subprocess
 import sys
 import tempfile
 import time
@@ -122,6 +123,27 @@ def directories(one, other):
         assert os.stat(f"{other}/stays").st_mode & 0o777 == mode
         assert not os.path.exists(f"{other}/removed")
         fcntl.flock(reader, LOCK_UN)
+
+
+def bind_mounts(one, other):
+    """A file that is a mountpoint stays one, even if another host has saved the file that it covers."""
+    names = "untouched", "saved"
+    for name in *names, "cover":
+        save(f"{one}/{name}", name)
+    writer, reader = create(f"{one}/bind.lock"), create(f"{other}/bind.lock")
+    try:
+        for name in names:
+            subprocess.run(["mount", "--bind", f"{other}/cover", f"{other}/{name}"], check=True)
+        for text in "second", "third":
+            fcntl.flock(writer, LOCK_EX)
+            save(f"{one}/saved", text)
+            fcntl.flock(writer, LOCK_UN)
+            fcntl.flock(reader, LOCK_EX)
+            assert all(os.path.samefile(f"{other}/{name}", f"{other}/cover") for name in names)
+            fcntl.flock(reader, LOCK_UN)
+    finally:
+        for name in names:
+            subprocess.run(["umount", "--quiet", f"{other}/{name}"])
 
 
 def freshness(one, other):

@@ -76,7 +76,7 @@ fn lock_holders_see_changes_without_fuse_expire_only() {
     let ctl = up.ctl().with_variables(&[("EGGS_TEST_NO_EXPIRE_ONLY", "1".to_owned())]);
     let mounts = ["0", "1"]
         .map(|name| MountedDirectory::start_by(&ctl, &folder.path().join(name), "/", LONG_LOCK_TTL));
-    for function in ["directories", "freshness"] {
+    for function in ["directories", "bind_mounts", "freshness"] {
         run(&mut python(function, &mounts), b"", 3 * TOO_LONG).ok();
     }
     mounts.into_iter().for_each(MountedDirectory::stop);
