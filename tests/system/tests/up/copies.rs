@@ -53,6 +53,25 @@ fn private_files_are_never_accessible_to_others_during_copy() {
     up.stop();
 }
 
+#[test]
+fn sources_with_the_same_name_do_not_replace_each_other() {
+    let folder = scratch();
+    for name in ["a", "b"] {
+        fs::create_dir(folder.path().join(name)).unwrap();
+        fs::write(folder.path().join(name).join("file"), name).unwrap();
+    }
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl().in_folder(folder.path());
+    ctl.ok("put -r a b /");
+    ctl.ok("mkdir /put /copied /moved");
+    for command in ["put a/file b/file /put", "cp /a/file /b/file /copied", "mv /a/file /b/file /moved"] {
+        let said = ctl.run(command.split(' ')).code(1).stderr;
+        assert!(said.contains("b/file: skipped: ") && said.contains("a/file has the same name"), "{said}");
+    }
+    assert_eq!(ctl.ok("cat /put/file /copied/file /moved/file /b/file").text(), "aaab");
+    up.stop();
+}
+
 /// The tree is deeper than the kernel's maximum path length allows.
 #[test]
 fn deep_trees_are_copied_in_within_and_out() {
