@@ -1,5 +1,7 @@
 //! Reads the state of a cluster, and decides whether it is healthy.
 
+mod late;
+
 use std::ops::ControlFlow::{Break, Continue};
 use std::time::{Duration, Instant};
 
@@ -7,13 +9,13 @@ use eggs_client::internal::ReplyTimes;
 use eggs_client::{Client, ClientError, Refusal};
 use eggs_proto::limits::STALE_AFTER;
 use eggs_proto::{InodeId, Time, pb};
-use eggs_report_core::late::Sightings;
 use eggs_shuckle_core::cuts::SUSPECTING_MAX;
 use eggs_shuckle_core::{Kind, State, awaits_leader, safety, summarize};
 use eggs_trees::DirectoryPaths;
 use eggs_trees::path::escape;
 use pb::JanitorTaskKind::JanitorTaskCollect as Collect;
 
+use self::late::Sightings;
 use crate::view::all_groups;
 use crate::{Error, GroupCounts, Result, Wait};
 

@@ -1,7 +1,6 @@
 //! Local paths and files. Paths may have any length.
 
 pub(crate) mod leftovers;
-pub(crate) mod moves;
 pub(crate) mod names;
 pub(crate) mod notes;
 pub(crate) mod partial;

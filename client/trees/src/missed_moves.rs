@@ -7,6 +7,8 @@
 //! If that history is not kept, a moved entry cannot be told from a new one. Every entry that the walk has not
 //! listed is then unexplained.
 
+pub(crate) mod local;
+
 use std::collections::HashMap;
 
 use bytes::Bytes;

@@ -17,11 +17,11 @@ use eggs_client::{AttributeChanges, Client, Directory, Refusal, file_time};
 use eggs_proto::{InodeId, SpecialFile, Time};
 use tokio::io::AsyncRead;
 
-use crate::local::moves::LocalMoveCheck;
 use crate::local::partial::is_partial;
 use crate::local::read::{LocalFile, LocalPage, not_kept, read_some};
 use crate::local::{ShortPath, own_name, special_file};
 use crate::missed_moves::OnUnexplained;
+use crate::missed_moves::local::LocalMoveCheck;
 use crate::overlap::{CopyEnds, Direction};
 use crate::path::check_local;
 use crate::run::OperationRun;

@@ -14,7 +14,6 @@ mod backups;
 mod disks;
 mod groups;
 mod hosts;
-pub mod late;
 mod maintenance;
 mod mounts;
 mod replicas;

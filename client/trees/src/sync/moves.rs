@@ -3,7 +3,7 @@
 use eggs_client::View;
 
 use super::ends::{ReadEnd, SyncItem, SyncItemOrigin};
-use crate::local::moves::LocalMoveCheck;
+use crate::missed_moves::local::LocalMoveCheck;
 use crate::missed_moves::{MissedEntries, MoveCheck};
 use crate::run::OperationRun;
 use crate::{Result, TreePath};

@@ -13,7 +13,7 @@ use eggs_proto::{Time, flags, pb};
 
 /// What the cluster maps have shown since a health check began.
 #[derive(Debug)]
-pub struct Sightings {
+pub(super) struct Sightings {
     /// When the check began, by the registry's clock.
     since: Time,
     /// The last row of each group that had a leader during the check. The map omits the leader while its
@@ -24,13 +24,13 @@ pub struct Sightings {
 }
 
 impl Sightings {
-    pub fn new(since: Time) -> Sightings {
+    pub(super) fn new(since: Time) -> Sightings {
         Sightings { since, led: BTreeMap::new(), counted: None }
     }
 
     /// Returns whether a heartbeat is late, and no daemon has been silent for longer than `delay` explains.
     /// If so, an unhealthy `map` is no verdict yet.
-    pub fn awaits_heartbeat(&self, map: &pb::ClusterMapReply, delay: Duration) -> bool {
+    pub(super) fn awaits_heartbeat(&self, map: &pb::ClusterMapReply, delay: Duration) -> bool {
         let stores = map.stores.iter().filter(|store| !store.alive && store.replicas > 0);
         let disks = map.block_services.iter().filter(|disk| disk.flags == flags::STALE);
         let janitor = map.janitor.iter().filter(|janitor| !janitor.alive);
@@ -47,7 +47,7 @@ impl Sightings {
 
     /// Records `map`, and returns a copy in which daemons are online if they have reported during the check,
     /// and their next heartbeat is late by less than `delay`.
-    pub fn complete(&mut self, map: &pb::ClusterMapReply, delay: Duration) -> pb::ClusterMapReply {
+    pub(super) fn complete(&mut self, map: &pb::ClusterMapReply, delay: Duration) -> pb::ClusterMapReply {
         let since = self.since;
         let is_only_late = |last_seen: u64| {
             let silence = Time(map.now).since(Time(last_seen));

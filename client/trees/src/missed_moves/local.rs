@@ -1,6 +1,6 @@
 //! Finds the entries that a walk of a local tree has missed because they were moved.
 //!
-//! This is the counterpart of [`MoveCheck`](crate::missed_moves::MoveCheck) for a tree without history. After
+//! This is the counterpart of [`MoveCheck`](super::MoveCheck) for a tree without history. After
 //! the walk, each directory that has changed since it was listed is listed again. An entry that the walk has
 //! not seen was moved if it is older than the walk, and is new otherwise.
 
@@ -14,10 +14,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
 
-use super::ShortPath;
-use super::partial::is_partial;
-use super::read::LocalFile;
-use crate::missed_moves::MissedEntries;
+use super::MissedEntries;
+use crate::local::ShortPath;
+use crate::local::partial::is_partial;
+use crate::local::read::LocalFile;
 use crate::transfer::blocking;
 use crate::{About, Result};
 
