@@ -22,7 +22,7 @@ const NOTICES_MAX: usize = 1024;
 type Job = Box<dyn FnOnce(&Notifier) + Send>;
 
 /// A way to invalidate the kernel's cached name or attributes after the cluster has granted a lock.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) enum Invalidation {
     /// The kernel looks the name up again at its next use. Requires [`Notices::can_expire_names`].
     Expire { parent: NodeId, name: Bytes },

@@ -30,7 +30,9 @@ impl RunningMount {
         let lookups = stream::iter(to_check).map(|name| self.check_name(name));
         let mut checked = lookups.buffer_unordered(LOOKUPS_MAX).ready_chunks(LOOKUPS_MAX);
         while let Ok(Some(results)) = timeout_at(deadline, checked.next()).await {
-            self.invalidate(results.into_iter().collect::<Result<_, _>>()?, deadline).await;
+            // Send the other invalidations despite an error, because a retry would not find their names again.
+            self.invalidate(results.iter().flatten().cloned().collect(), deadline).await;
+            results.into_iter().try_for_each(|result| result.map(drop))?;
         }
         Ok(())
     }
