@@ -15,7 +15,7 @@ use eggs_trees::DirectoryPaths;
 use eggs_trees::path::escape;
 use pb::JanitorTaskKind::JanitorTaskCollect as Collect;
 
-use self::late::Sightings;
+use self::late::RecentReports;
 use crate::view::all_groups;
 use crate::{Error, GroupCounts, Result, Wait};
 
@@ -162,19 +162,19 @@ async fn timed_map(client: &Client, replies: &mut ReplyTimes) -> Result<pb::Clus
 /// Checks a cluster whose registry replies slowly, so that the heartbeats of working daemons may be late.
 async fn check_slow_cluster(client: &Client, mut replies: ReplyTimes) -> Result<(pb::ClusterMapReply, bool)> {
     let began = Instant::now();
-    // The registry has answered several requests by now. It has therefore also processed the last heartbeat
+    // The registry has replied to several requests by now. It has therefore also processed the last heartbeat
     // of a daemon that died before the check, and that heartbeat does not count.
     let mut listed = timed_map(client, &mut replies).await?;
     let since = Time(listed.now);
-    let mut sightings = Sightings::new(since);
+    let mut reports = RecentReports::new(since);
     let mut delay = Duration::ZERO;
     loop {
         // The delay never shrinks, because the shards still have to report once the load has dropped.
         delay = replies.heartbeat_delay().min(client.options().timeout).max(delay);
-        let mut map = sightings.complete(&listed, delay);
+        let mut map = reports.complete(&listed, delay);
         match verdict(&map, since) {
             Some(true) => return Ok((map, true)),
-            Some(false) if !sightings.awaits_heartbeat(&listed, delay) => return Ok((map, false)),
+            Some(false) if !reports.awaits_heartbeat(&listed, delay) => return Ok((map, false)),
             _ => {}
         }
         if began.elapsed() > COUNTED_WITHIN.saturating_add(delay.saturating_mul(SLOW_HEARTBEATS)) {

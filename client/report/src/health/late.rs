@@ -11,9 +11,9 @@ use eggs_proto::limits::STALE_AFTER;
 use eggs_proto::spread::disks_hash;
 use eggs_proto::{Time, flags, pb};
 
-/// What the cluster maps have shown since a health check began.
+/// The leaders and span counts that the cluster maps have shown since a health check began.
 #[derive(Debug)]
-pub(super) struct Sightings {
+pub(super) struct RecentReports {
     /// When the check began, by the registry's clock.
     since: Time,
     /// The last row of each group that had a leader during the check. The map omits the leader while its
@@ -23,13 +23,13 @@ pub(super) struct Sightings {
     counted: Option<(u64, pb::ClusterSpans)>,
 }
 
-impl Sightings {
-    pub(super) fn new(since: Time) -> Sightings {
-        Sightings { since, led: BTreeMap::new(), counted: None }
+impl RecentReports {
+    pub(super) fn new(since: Time) -> RecentReports {
+        RecentReports { since, led: BTreeMap::new(), counted: None }
     }
 
     /// Returns whether a heartbeat is late, and no daemon has been silent for longer than `delay` explains.
-    /// If so, an unhealthy `map` is no verdict yet.
+    /// If so, an unhealthy `map` does not decide the check yet.
     pub(super) fn awaits_heartbeat(&self, map: &pb::ClusterMapReply, delay: Duration) -> bool {
         let stores = map.stores.iter().filter(|store| !store.alive && store.replicas > 0);
         let disks = map.block_services.iter().filter(|disk| disk.flags == flags::STALE);
@@ -135,11 +135,11 @@ mod tests {
         map
     }
 
-    fn after_report_at(seen: u64) -> Sightings {
-        let mut sightings = Sightings::new(SINCE);
+    fn after_report_at(seen: u64) -> RecentReports {
+        let mut reports = RecentReports::new(SINCE);
         let map = map_at(seen + 1, seen);
-        assert_eq!(sightings.complete(&map, DELAY), map);
-        sightings
+        assert_eq!(reports.complete(&map, DELAY), map);
+        reports
     }
 
     #[test]
@@ -171,9 +171,9 @@ mod tests {
         for (now, is_tolerated) in [(103, true), (126, false)] {
             let mut map = map_at(now, now);
             map.groups[0] = pb::GroupPlace { alive: false, leader: 0, ..map_at(now, 101).groups.remove(0) };
-            let mut sightings = after_report_at(101);
-            assert_eq!(sightings.awaits_heartbeat(&map, DELAY), is_tolerated);
-            assert_eq!(sightings.complete(&map, DELAY).groups[0].alive, is_tolerated);
+            let mut reports = after_report_at(101);
+            assert_eq!(reports.awaits_heartbeat(&map, DELAY), is_tolerated);
+            assert_eq!(reports.complete(&map, DELAY).groups[0].alive, is_tolerated);
         }
     }
 
@@ -181,18 +181,18 @@ mod tests {
     fn counts_of_shards_that_avoid_late_disks_are_not_current() {
         let mut map = map_at(110, 101);
         map.spans = map_at(102, 101).spans;
-        let completed = Sightings::new(SINCE).complete(&map, DELAY);
+        let completed = RecentReports::new(SINCE).complete(&map, DELAY);
         assert_eq!(completed.spans.unwrap().counted_at, 0);
     }
 
     #[test]
     fn check_waits_for_late_daemons_unless_another_is_down() {
-        let sightings = Sightings::new(SINCE);
-        assert!(!sightings.awaits_heartbeat(&map_at(100, 99), DELAY));
+        let reports = RecentReports::new(SINCE);
+        assert!(!reports.awaits_heartbeat(&map_at(100, 99), DELAY));
         let mut map = map_at(100, 90);
-        assert!(sightings.awaits_heartbeat(&map, DELAY));
-        assert!(!sightings.awaits_heartbeat(&map, Duration::ZERO));
+        assert!(reports.awaits_heartbeat(&map, DELAY));
+        assert!(!reports.awaits_heartbeat(&map, Duration::ZERO));
         map.block_services[0].last_seen = 75 * SECOND;
-        assert!(!sightings.awaits_heartbeat(&map, DELAY));
+        assert!(!reports.awaits_heartbeat(&map, DELAY));
     }
 }
