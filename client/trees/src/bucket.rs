@@ -2,8 +2,9 @@
 //!
 //! The source and destination of a directory are listed in name order and merged (`merge`). Memory use
 //! therefore grows only with the keys to remove, and with the subdirectories and deferred names of the
-//! directories that are being copied. `fetch` copies into the cluster, `send` copies out of it, and `compare`
-//! decides whether a file and an object are the same.
+//! directories that are being copied. The check for missed moves adds a few bytes for each entry.
+//! `fetch` copies into the cluster, `send` copies out of it, and `compare` decides whether a file and an
+//! object are the same.
 
 mod attributes;
 mod compare;
@@ -73,7 +74,7 @@ impl Trees {
         Box::pin(async move {
             let view = &self.client.at(Time::ZERO);
             let directory = &Location::Cluster(fetch::top(source, destination));
-            let prefixes = TopPrefixes::default().name(source.address().name()).destination(directory);
+            let prefixes = TopPrefixes::default().source_name(source.address().name()).destination(directory);
             let prepared =
                 options.prepared(&prefixes, |path| either_has(source, view, directory, path)).await;
             let options = prepared.map_err(|error| Failed::new(error, Synced::default()))?;
@@ -99,7 +100,8 @@ impl Trees {
         Box::pin(async move {
             let view = &self.client.at(options.at).with_whole_trees();
             let directory = &Location::Cluster(source.clone());
-            let prefixes = TopPrefixes::default().source(directory).name(destination.address().name());
+            let prefixes =
+                TopPrefixes::default().source(directory).destination_name(destination.address().name());
             let prepared =
                 options.prepared(&prefixes, |path| either_has(destination, view, directory, path)).await;
             let options = prepared.map_err(|error| Failed::new(error, Synced::default()))?;

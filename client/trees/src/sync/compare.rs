@@ -203,7 +203,7 @@ pub(crate) struct Fingerprints {
     /// The entries that had another spelling. Such an entry may be the copy of a different source entry,
     /// which collided with the present one, so its size and time prove nothing.
     respelled: HashSet<u64>,
-    /// Whether the same applies to the whole directory.
+    /// Whether this directory or one above it had another spelling, so that no size and time prove anything.
     is_below_respelled: bool,
 }
 

@@ -27,9 +27,16 @@ struct TopPrefix {
 enum PrefixKind {
     /// A single name, with or without a leading slash. A pattern can begin with it by chance, as `/app/*`
     /// does if the source is named `app`.
-    Name,
+    SourceName,
+    DestinationName,
     AbsoluteSource,
     OtherPath,
+}
+
+impl PrefixKind {
+    fn is_name(self) -> bool {
+        matches!(self, PrefixKind::SourceName | PrefixKind::DestinationName)
+    }
 }
 
 /// The meaning that a pattern has without a prefix.
@@ -45,7 +52,8 @@ impl StrippedMeaning<'_> {
     fn may_select(&self, is_from_list: bool) -> bool {
         match self.prefix.kind {
             // The paths in a `.gitignore` never begin with the name of its directory.
-            PrefixKind::Name => !is_from_list,
+            PrefixKind::SourceName => !is_from_list,
+            PrefixKind::DestinationName => false,
             PrefixKind::AbsoluteSource => true,
             PrefixKind::OtherPath => !self.is_everything,
         }
@@ -54,38 +62,46 @@ impl StrippedMeaning<'_> {
 
 impl TopPrefixes {
     pub(crate) fn source(self, source: &Location) -> TopPrefixes {
-        self.location(source, PrefixKind::AbsoluteSource)
+        self.location(source, PrefixKind::AbsoluteSource, PrefixKind::SourceName)
     }
 
     pub(crate) fn destination(self, destination: &Location) -> TopPrefixes {
-        self.location(destination, PrefixKind::OtherPath)
+        self.location(destination, PrefixKind::OtherPath, PrefixKind::DestinationName)
     }
 
-    /// Adds the name of the source or the destination.
-    pub(crate) fn name(mut self, name: &str) -> TopPrefixes {
-        self.add(Path::new(name), PrefixKind::Name);
-        self.add(&Path::new("/").join(name), PrefixKind::Name);
+    pub(crate) fn source_name(self, name: &str) -> TopPrefixes {
+        self.name(name, PrefixKind::SourceName)
+    }
+
+    pub(crate) fn destination_name(self, name: &str) -> TopPrefixes {
+        self.name(name, PrefixKind::DestinationName)
+    }
+
+    fn name(mut self, name: &str, kind: PrefixKind) -> TopPrefixes {
+        self.add(Path::new(name), kind, kind);
+        self.add(&Path::new("/").join(name), kind, kind);
         self
     }
 
-    fn location(mut self, end: &Location, absolute: PrefixKind) -> TopPrefixes {
+    fn location(mut self, end: &Location, absolute: PrefixKind, of_name: PrefixKind) -> TopPrefixes {
         match end {
             Location::Local(path) => {
                 let paths = [std::path::absolute(path), path.canonicalize()];
-                paths.into_iter().flatten().for_each(|path| self.add(&path, absolute));
-                self.add(path, PrefixKind::OtherPath);
+                paths.into_iter().flatten().for_each(|path| self.add(&path, absolute, of_name));
+                self.add(path, PrefixKind::OtherPath, of_name);
             }
             Location::Cluster(path) => {
-                self.add(Path::new(&*String::from_utf8_lossy(path.as_bytes())), absolute);
+                self.add(Path::new(&*String::from_utf8_lossy(path.as_bytes())), absolute, of_name);
             }
         }
-        self.name(&String::from_utf8_lossy(&end.name().unwrap_or_default()))
+        self.name(&String::from_utf8_lossy(&end.name().unwrap_or_default()), of_name)
     }
 
-    fn add(&mut self, path: &Path, kind: PrefixKind) {
+    /// Adds a prefix, whose kind is `of_name` if the path is a single name.
+    fn add(&mut self, path: &Path, of_path: PrefixKind, of_name: PrefixKind) {
         let path = normalized(&path.to_string_lossy());
         let names = path.trim_start_matches('/');
-        let kind = if names.contains('/') { kind } else { PrefixKind::Name };
+        let kind = if names.contains('/') { of_path } else { of_name };
         if !names.is_empty() && self.0.iter().all(|known| known.path != path) {
             self.0.push(TopPrefix { path, kind });
         }
@@ -96,7 +112,7 @@ impl TopPrefixes {
         let stripped = self.0.iter().filter_map(|prefix| {
             let rest = meaning.path.strip_prefix(&prefix.path).filter(|rest| rest.starts_with('/'))?;
             let is_everything = rest.chars().all(|letter| matches!(letter, '*' | '?' | '/'));
-            if is_everything && prefix.kind == PrefixKind::Name {
+            if is_everything && prefix.kind.is_name() {
                 return None;
             }
             let below = PatternMeaning::parse(rest).ok()?;

@@ -42,6 +42,7 @@ fn patterns_accept_familiar_spellings_and_warn_if_they_match_nothing() {
         assert_unmatched(pattern, "eggs:/data/d");
     }
     assert_eq!(planned(&format!("--exclude {}/* src eggs:/data/d", at("src").display())), "");
+    assert_unmatched("backup/*.log", "eggs:/backup");
     // The paths in a list do not begin with the source's name, but can be absolute.
     let list = format!("src/cache\n/src/*\n/src/a.log\n{}", at("src/deep").display());
     assert_eq!(planned_with_list(&list, "src", "eggs:/data/d"), "a.log b.tmp cache/x keep.log");
