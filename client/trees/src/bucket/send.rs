@@ -316,7 +316,7 @@ impl Sender {
         job.progress.expect_bytes(file.size);
         if !job.is_planned(if known.is_some() { SyncChange::Update } else { SyncChange::Add }, &key)? {
             let path = node.path.join(&name);
-            if known.is_none() {
+            if known.is_none() && job.objects_hide_directories().await? {
                 self.hidden.note_new_object(&key);
             }
             if known.is_none()

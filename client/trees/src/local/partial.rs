@@ -114,7 +114,7 @@ impl Partial {
     pub(crate) fn create_link(local: &Path, target: &[u8]) -> io::Result<Partial> {
         let partial = Partial::beside(local, false);
         match rustix::fs::symlink(OsStr::from_bytes(target), &partial.path) {
-            // The kernel's drivers for FAT and exFAT answer EPERM.
+            // The kernel's drivers for FAT and exFAT return EPERM.
             Err(Errno::NOSYS | Errno::NOTSUP | Errno::PERM) => Err(io::Error::new(
                 io::ErrorKind::Unsupported,
                 "not copied: the destination does not accept symbolic links",

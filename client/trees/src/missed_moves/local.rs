@@ -4,8 +4,8 @@
 //! the walk, each directory that has changed since it was listed is listed again. An entry that the walk has
 //! not seen was moved if it is older than the walk, and is new otherwise.
 
-use std::ffi::OsString;
 use std::fs::Metadata;
+use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
@@ -31,8 +31,18 @@ struct ListedLocalTree {
     began: SystemTime,
     /// Each directory, with its [`settled_change_time`] before it was listed.
     directories: Vec<(PathBuf, Option<SystemTime>)>,
-    /// The device and inode number of each entry.
-    entries: Vec<(u64, u64)>,
+    hasher: RandomState,
+    /// The [`EntryHashes`] of all entries.
+    entries: Vec<u64>,
+}
+
+/// The two ways to recognize an entry that the walk has listed.
+struct EntryHashes {
+    /// The hash of the device and inode number, which stay the same when the entry is moved.
+    inode: u64,
+    /// The hash of the path, and of a file's size and modification time. File systems such as FAT change
+    /// inode numbers at any time.
+    path: u64,
 }
 
 impl LocalMoveCheck {
@@ -48,7 +58,11 @@ impl LocalMoveCheck {
 
     /// Records listed entries, whether or not they are copied.
     pub(crate) fn note_entries<'a>(&self, entries: impl Iterator<Item = &'a LocalFile>) {
-        self.0.lock().entries.extend(entries.map(|entry| identity(&entry.metadata)));
+        let mut tree = self.0.lock();
+        for entry in entries {
+            let EntryHashes { inode, path } = tree.hashes(&entry.path, &entry.metadata);
+            tree.entries.extend([inode, path]);
+        }
     }
 
     /// Returns the entries that the walk has missed, and starts recording the next walk.
@@ -60,38 +74,73 @@ impl LocalMoveCheck {
 
 impl ListedLocalTree {
     fn new() -> ListedLocalTree {
-        ListedLocalTree { began: SystemTime::now(), directories: Vec::new(), entries: Vec::new() }
+        ListedLocalTree {
+            began: SystemTime::now(),
+            directories: Vec::new(),
+            hasher: RandomState::new(),
+            entries: Vec::new(),
+        }
+    }
+
+    fn hashes(&self, path: &Path, entry: &Metadata) -> EntryHashes {
+        let version = (!entry.is_dir()).then(|| (entry.len(), entry.mtime(), entry.mtime_nsec()));
+        EntryHashes {
+            inode: self.hasher.hash_one((entry.dev(), entry.ino())),
+            path: self.hasher.hash_one((path, version)),
+        }
     }
 
     fn missed(mut self) -> Result<MissedEntries> {
         self.entries.sort_unstable();
-        let changed = self.directories.into_iter().filter(|(directory, changed_at)| {
+        let changed = std::mem::take(&mut self.directories).into_iter().filter(|(directory, changed_at)| {
             changed_at.is_none() || *changed_at != settled_change_time(directory)
         });
         let mut pending: Vec<PathBuf> = changed.map(|(directory, _)| directory).collect();
         let mut missed = MissedEntries::default();
         while let Some(directory) = pending.pop() {
-            let unlisted = match unlisted_entries(&directory, &self.entries) {
-                Err(error) if is_gone(&error) => continue,
-                unlisted => unlisted.about(directory.display())?,
-            };
-            for (name, metadata) in unlisted {
-                let path = directory.join(name);
-                match metadata.created() {
-                    Ok(born) if born < self.began => missed.moved.push(path.display().to_string()),
-                    // Older entries may have been moved into a new directory.
-                    Ok(_) if metadata.is_dir() => pending.push(path),
-                    Ok(_) => {}
-                    Err(_) => missed.unexplained.push(path.display().to_string()),
-                }
+            match self.check_directory(&directory, &mut pending, &mut missed) {
+                Err(error) if is_gone(&error) => {}
+                checked => checked.about(directory.display())?,
             }
         }
         Ok(missed)
     }
-}
 
-fn identity(entry: &Metadata) -> (u64, u64) {
-    (entry.dev(), entry.ino())
+    /// Lists a directory again. Adds the subdirectories that must be listed too to `pending`.
+    fn check_directory(
+        &self,
+        directory: &Path,
+        pending: &mut Vec<PathBuf>,
+        missed: &mut MissedEntries,
+    ) -> io::Result<()> {
+        let is_listed = |hash| self.entries.binary_search(&hash).is_ok();
+        let short = ShortPath::to(directory)?;
+        for entry in short.path().read_dir()? {
+            let entry = entry?;
+            let metadata = match entry.metadata() {
+                Err(error) if is_gone(&error) => continue,
+                metadata => metadata?,
+            };
+            let path = directory.join(entry.file_name());
+            let hashes = self.hashes(&path, &metadata);
+            if is_listed(hashes.path) || is_partial(entry.file_name().as_bytes()) {
+                continue;
+            }
+            let is_new = match metadata.created() {
+                Ok(born) => Some(born >= self.began),
+                Err(_) => metadata.modified().is_ok_and(|time| time >= self.began).then_some(true),
+            };
+            if is_listed(hashes.inode) || is_new == Some(true) {
+                // Other entries may have been moved into a directory that is new or was renamed.
+                pending.extend(metadata.is_dir().then_some(path));
+            } else if is_new.is_some() {
+                missed.moved.push(path.display().to_string());
+            } else {
+                missed.unexplained.push(path.display().to_string());
+            }
+        }
+        Ok(())
+    }
 }
 
 fn is_gone(error: &io::Error) -> bool {
@@ -109,19 +158,32 @@ fn settled_change_time(directory: &Path) -> Option<SystemTime> {
     (!is_recent).then_some(changed_at)
 }
 
-/// Returns the entries of a directory that are not in `listed`, which must be sorted.
-fn unlisted_entries(directory: &Path, listed: &[(u64, u64)]) -> io::Result<Vec<(OsString, Metadata)>> {
-    let short = ShortPath::to(directory)?;
-    let mut unlisted = Vec::new();
-    for entry in short.path().read_dir()? {
-        let entry = entry?;
-        let metadata = match entry.metadata() {
-            Err(error) if is_gone(&error) => continue,
-            metadata => metadata?,
-        };
-        if listed.binary_search(&identity(&metadata)).is_err() && !is_partial(entry.file_name().as_bytes()) {
-            unlisted.push((entry.file_name(), metadata));
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+    use crate::local::read::read_some;
+
+    #[tokio::test]
+    async fn file_that_moves_into_a_listed_directory_is_found_after_that_directory_is_renamed() {
+        let top = tempfile::tempdir().unwrap();
+        let at = |path: &str| top.path().join(path);
+        for directory in ["a", "z"] {
+            fs::create_dir(at(directory)).unwrap();
+            fs::write(at(directory).join(directory), "").unwrap();
         }
+        let check = LocalMoveCheck::new();
+        let list = |directory: &Path| {
+            check.note_directory(directory);
+            check.note_entries(read_some(directory, None).unwrap().found.iter());
+        };
+        list(top.path());
+        list(&at("a"));
+        fs::rename(at("z/z"), at("a/z")).unwrap();
+        fs::rename(at("a"), at("renamed")).unwrap();
+        list(&at("z"));
+        let missed = check.finish().await.unwrap();
+        assert_eq!([missed.moved, missed.unexplained].concat(), [at("renamed/z").display().to_string()]);
     }
-    Ok(unlisted)
 }

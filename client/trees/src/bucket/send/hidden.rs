@@ -47,10 +47,7 @@ impl Sender {
         let deferred = std::mem::take(&mut *self.hidden.deferred.lock());
         run.each(deferred, |upload| self.upload_deferred(upload)).await?;
         let folders = std::mem::take(&mut *self.hidden.grown_folders.lock());
-        if !folders.is_empty() && self.job.objects_hide_directories().await? {
-            run.each(Vec::from_iter(folders), |folder| self.check_visible(folder)).await?;
-        }
-        Ok(())
+        run.each(Vec::from_iter(folders), |folder| self.check_visible(folder)).await.map(drop)
     }
 
     async fn upload_deferred(&self, DeferredUpload { inode, size, key, path }: DeferredUpload) -> Result {
