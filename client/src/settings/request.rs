@@ -30,8 +30,8 @@ use crate::types::{Replace, Resolved};
 const POLL: Duration = Duration::from_millis(100);
 /// Time within which a starting janitor, or a new leader of the registry, becomes known.
 const JANITOR_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long a client that can do without the janitor waits for an absent janitor. `PREFERRED_BUSY` is the
-/// limit for a busy janitor.
+/// How long a client that can do without the janitor waits for one that is absent from the start.
+/// `PREFERRED_BUSY` is the limit for a busy janitor.
 const PREFERRED_ABSENT: Duration = Duration::from_secs(2);
 const PREFERRED_BUSY: Duration = Duration::from_secs(60);
 /// Maximum time to wait for a transfer of settings (handover). Marking a large tree as an access area takes a
@@ -298,19 +298,22 @@ impl Client {
     async fn ask_janitor(&self, request: pb::Handover, janitor: JanitorDependency) -> Result<bool> {
         let id = self.change_handover(Change::Add(request)).await?.id;
         let began = Instant::now();
-        let mut janitor_seen = began;
-        while janitor_seen.elapsed() < JANITOR_TIMEOUT && began.elapsed() < HANDOVER_TIMEOUT {
+        let mut was_seen = false;
+        // Absence counts from the first reply that shows it, because heartbeats are late after a stall.
+        let mut absent_since = None;
+        while began.elapsed() < HANDOVER_TIMEOUT {
             tokio::time::sleep(POLL).await;
             let list = self.shared.ask_registry(pb::ListHandovers { id, ..Default::default() }).await?;
             if list.handovers.iter().any(|handover| handover.state() == HandoverDone) {
                 break;
             }
-            if list.has_janitor {
-                janitor_seen = Instant::now();
-            }
+            was_seen |= list.has_janitor;
+            absent_since = (!list.has_janitor).then(|| absent_since.unwrap_or_else(Instant::now));
+            let absent_for = absent_since.map_or(Duration::ZERO, |since: Instant| since.elapsed());
             let is_waiting = list.handovers.iter().all(|handover| handover.state() == HandoverWaiting);
-            let is_late = janitor_seen.elapsed() > PREFERRED_ABSENT || began.elapsed() > PREFERRED_BUSY;
-            if janitor == JanitorDependency::Preferred && is_waiting && is_late {
+            let is_late = (!was_seen && absent_for > PREFERRED_ABSENT) || began.elapsed() > PREFERRED_BUSY;
+            let can_do_without = janitor == JanitorDependency::Preferred && is_waiting;
+            if absent_for >= JANITOR_TIMEOUT || (can_do_without && is_late) {
                 break;
             }
         }
