@@ -221,9 +221,13 @@ UNSUPPORTED = [
     ("put_object", {"Key": "key", "WriteOffsetBytes": 1}),
     ("create_multipart_upload", {"Key": "key", "ServerSideEncryption": "aws:kms"}),
     ("put_bucket_acl", {"ACL": "public-read"}),
-    ("put_bucket_policy", {"Policy": "{}"}),
     ("put_bucket_cors", {"CORSConfiguration": {"CORSRules": [{"AllowedMethods": ["GET"], "AllowedOrigins": ["*"]}]}}),
 ]
+
+
+def test_only_an_admin_may_set_a_policy(bucket):
+    with refused("AccessDenied"):
+        bucket.put_bucket_policy(Policy="{}")
 
 
 @pytest.mark.parametrize(("operation", "arguments"), UNSUPPORTED)
