@@ -16,8 +16,8 @@ use crate::{Ctl, Process, TOO_LONG, until};
 
 /// The directory of the kernel's FUSE connections, which are named by the minor numbers of their mounts.
 const CONNECTIONS: &str = "/sys/fs/fuse/connections";
-/// Maximum lifetime of a test's mount.
-const LIMIT: Duration = Duration::from_secs(240);
+/// Maximum lifetime of a test's mount. The longest tests need over four minutes on a busy machine.
+const LIMIT: Duration = Duration::from_secs(600);
 /// Timeout for stopping a mount. It exceeds the time that a mount waits for programs that use it. Other tests
 /// create network namespaces, each of which also keeps the mount in use.
 const STOP_TIMEOUT: Duration = Duration::from_secs(90);
