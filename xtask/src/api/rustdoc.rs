@@ -4,7 +4,7 @@
 //! directly against the libraries of the development build, so it compiles nothing if that build is up to
 //! date.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -21,7 +21,7 @@ pub const WRAPPER: &str = "xtask/src/api/rustdoc.sh";
 pub const FLAGS: [&str; 4] =
     ["-Zunstable-options", "--output-format=json", "--document-hidden-items", "--cap-lints=allow"];
 /// The version of rustdoc's JSON that xtask reads.
-pub const FORMAT: u64 = 57;
+pub const FORMAT: u64 = 61;
 
 /// The items that the JSON includes.
 #[derive(Debug, Clone, Copy)]
@@ -205,12 +205,22 @@ impl Build {
         rustdoc.args(["--crate-type=lib", "--crate-name", &artifact.target.name]);
         rustdoc.args(["--crate-version", &package.version, "--edition", &artifact.target.edition]);
         rustdoc.args(artifact.features.iter().map(|feature| format!("--cfg=feature=\"{feature}\"")));
-        rustdoc.arg(format!("-Ldependency={}", binary("debug", "deps")?.display()));
+        rustdoc.args(self.search_flags());
         rustdoc.args(self.extern_flags(package, artifact)?);
         rustdoc.env("CARGO_PKG_NAME", name).env("CARGO_PKG_VERSION", &package.version);
         rustdoc.env("CARGO_MANIFEST_DIR", package.manifest_path.with_file_name(""));
         run(rustdoc)?;
         Ok(fs::rename(file(unfinished.path(), name), json)?)
+    }
+
+    /// Returns the flags with which rustdoc finds indirect dependencies. Cargo writes each library into a
+    /// folder of its own.
+    fn search_flags(&self) -> BTreeSet<String> {
+        let files = self.artifacts.values().flatten().flat_map(|artifact| &artifact.filenames);
+        files
+            .filter_map(|file| file.parent())
+            .map(|folder| format!("-Ldependency={}", folder.display()))
+            .collect()
     }
 
     fn extern_flags(&self, package: &DocumentedPackage, user: &Artifact) -> Result<Vec<String>> {

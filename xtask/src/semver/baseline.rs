@@ -1,9 +1,9 @@
 //! Builds rustdoc's JSON of a release, and caches it.
 //!
 //! ```text
-//! target/semver/COMMIT/eggs_client.json …    the cached results
-//! target/semver/source/                      the sources of the release that is being documented
-//! target/semver/target/                      checked dependencies, shared by all releases
+//! target/semver/COMMIT-FORMAT/eggs_client.json …    the cached results, for each version of the JSON format
+//! target/semver/source/                             the sources of the release that is being documented
+//! target/semver/target/                             checked dependencies, shared by all releases
 //! ```
 
 use std::fs;
@@ -20,7 +20,7 @@ use crate::steps::{cargo_without_lints, git, root, run};
 /// Documents the libraries of `packages` unless they are cached, and returns the folder with their JSON
 /// files.
 pub fn document(release: &Release, packages: &[&str]) -> Result<PathBuf> {
-    let cache = binary("semver", &release.commit)?;
+    let cache = binary("semver", &format!("{}-{}", release.commit, rustdoc::FORMAT))?;
     let is_cached = || packages.iter().all(|package| rustdoc::file(&cache, package).exists());
     fs::create_dir_all(&cache)?;
     // All releases use the same two folders, so only one may be documented at a time.

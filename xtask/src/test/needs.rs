@@ -219,9 +219,9 @@ pub const OF_SUITE: &[Need] = &[
         tests: &["^foreign::s3::clients::javascript"],
     },
     Need {
-        description: "the JSON format of rustdoc 1.95",
+        description: "the JSON format of rustdoc 1.100",
         probe: r#"touch probe.rs; "$0/xtask/src/api/rustdoc.sh" -Zunstable-options --output-format json probe.rs
-                  grep -q '"format_version":57' doc/probe.json"#,
+                  grep -q '"format_version":61' doc/probe.json"#,
         tests: &["^api::tests::(breaking_changes|listing_covers|compatible_additions)"],
     },
     Need { description: "faketime", probe: "faketime -f +0 true", tests: &["^foreign::cloud::mishaps::"] },
