@@ -16,7 +16,7 @@ concurrency:
 
 env:
   # Programs that are built on Debian 12 run there and on every later release.
-  IMAGE: rust:1.95-bookworm
+  IMAGE: rust:1.100-bookworm
 
 jobs:
   test:
@@ -46,7 +46,7 @@ jobs:
           sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
           df -h /mnt
       # /dev is shared so that new loop devices appear. /tmp is a volume because the tests mount overlays there, which Docker's own
-      # overlay cannot carry. The checkout is copied because root must own it. Debian 12 has Node.js 18, and the dashboard needs 20.
+      # overlay cannot carry. The checkout is copied because root must own it. Debian 12 has Node.js 18, and the dashboard needs 26.
       - name: Run .ci/run
         run: |
           docker run --rm --init --privileged --cgroupns=host \
@@ -54,7 +54,7 @@ jobs:
             --volume "$RUNNER_TEMP/bin/micromamba:/usr/local/bin/micromamba:ro" \
             --env CARGO_TARGET_DIR=/build/target "$IMAGE" bash -euc '
               rustup component add clippy rustfmt
-              micromamba create --quiet --yes --prefix /build/node --channel conda-forge nodejs=20
+              micromamba create --quiet --yes --prefix /build/node --channel conda-forge nodejs=26
               ln -s /build/node/bin/{node,npm,npx} /usr/local/bin/
               cp -r /source /build/eggsfs
               /build/eggsfs/.ci/run'

@@ -241,7 +241,7 @@ impl Backing {
         let mut wanted = RequestedAttributes::default();
         if geteuid().is_root() && (metadata.uid(), metadata.gid()) != owner {
             let inherits_group = self.stat(directory)?.mode & SET_GID != 0;
-            (wanted.uid, wanted.gid) = (Some(owner.0), Some(owner.1).filter(|_| !inherits_group));
+            (wanted.uid, wanted.gid) = (Some(owner.0), (!inherits_group).then_some(owner.1));
         }
         // `set` does not change the mode if the chown fails.
         let set_id = if wanted.uid.is_some() || metadata.uid() == owner.0 { mode & SET_ID } else { 0 };

@@ -11,10 +11,10 @@ use std::time::SystemTime;
 
 use eggs_chaos_core::{FileId, Lock};
 use fuser::{
-    AccessFlags, BsdFileFlags, FileHandle, INodeNo, InitFlags, KernelConfig, LockOwner, MountOption,
-    OpenFlags, Owner, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyLock,
-    ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request as Header, Session, SessionACL, TimeOrNow,
-    WriteFlags,
+    AccessFlags, FileHandle, FileType, INodeNo, InitFlags, KernelConfig, LockOwner, LockType, Mode,
+    MountOption, OpenFlags, Owner, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry,
+    ReplyLock, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request as Header, SecurityContext, Session,
+    SessionACL, SetAttr, TimeOrNow, WriteFlags,
 };
 pub(crate) use reply::ChaosReply;
 use rustix::fs::{
@@ -27,10 +27,6 @@ use crate::request::{
     KernelOperation, KernelRequest, LockCall, NewNodeKind, RequestOrigin, RequestedAttributes,
 };
 
-/// `F_RDLCK`, `F_WRLCK` and `F_UNLCK`.
-const READ_LOCK: i32 = 0;
-const WRITE_LOCK: i32 = 1;
-const UNLOCK: i32 = 2;
 /// Maximum number of background FUSE requests. The kernel sends `release` requests in the background and
 /// delays any beyond this limit, which would let later requests overtake them.
 const BACKGROUND_MAX: u16 = 1024;
@@ -88,12 +84,12 @@ impl ChaosFuse {
         handle: FileHandle,
         owner: LockOwner,
         (start, end): (u64, u64),
-        kind: i32,
+        kind: LockType,
         pid: u32,
     ) -> Lock {
         let client = self.caller.client;
         let owner = (self.caller.mount.0, owner.0);
-        Lock { client, owner, handle: handle.0, pid, start, end, exclusive: kind == WRITE_LOCK }
+        Lock { client, owner, handle: handle.0, pid, start, end, exclusive: kind == LockType::Write }
     }
 }
 
@@ -101,8 +97,27 @@ fn make(name: &OsStr, new: NewNodeKind, mode: u32, owner: Owner) -> KernelOperat
     KernelOperation::Make { name: name.into(), new, mode, owner: (owner.uid, owner.gid) }
 }
 
-fn locking(lock: Lock, kind: i32, waits: bool, call: LockCall) -> KernelOperation {
-    if kind == UNLOCK { KernelOperation::Unlock(lock) } else { KernelOperation::Lock { lock, waits, call } }
+fn locking(lock: Lock, kind: LockType, waits: bool, call: LockCall) -> KernelOperation {
+    if kind == LockType::Unlock {
+        KernelOperation::Unlock(lock)
+    } else {
+        KernelOperation::Lock { lock, waits, call }
+    }
+}
+
+/// Returns the bits that a mode has for a type of file.
+fn type_bits(kind: FileType) -> u32 {
+    use rustix::fs::FileType as Kind;
+    let kind = match kind {
+        FileType::NamedPipe => Kind::Fifo,
+        FileType::CharDevice => Kind::CharacterDevice,
+        FileType::BlockDevice => Kind::BlockDevice,
+        FileType::Directory => Kind::Directory,
+        FileType::RegularFile => Kind::RegularFile,
+        FileType::Symlink => Kind::Symlink,
+        FileType::Socket => Kind::Socket,
+    };
+    kind.as_raw_mode()
 }
 
 fn open_flags(flags: i32) -> OFlags {
@@ -137,6 +152,8 @@ impl fuser::Filesystem for ChaosFuse {
         for wanted in [locks, InitFlags::FUSE_PARALLEL_DIROPS, InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP] {
             let _ = config.add_capabilities(wanted);
         }
+        // The parts of a direct write must arrive in order, and the backing file system clears setgid bits.
+        config.remove_capabilities(InitFlags::FUSE_ASYNC_DIO | InitFlags::FUSE_SETXATTR_EXT);
         let _ = config.set_max_background(BACKGROUND_MAX);
         Ok(())
     }
@@ -158,21 +175,13 @@ impl fuser::Filesystem for ChaosFuse {
         &self,
         header: &Header,
         file: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        size: Option<u64>,
-        accessed: Option<TimeOrNow>,
-        modified: Option<TimeOrNow>,
-        _: Option<SystemTime>,
+        changes: SetAttr,
         handle: Option<FileHandle>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<BsdFileFlags>,
         _: bool,
         reply: ReplyAttr,
     ) {
+        let SetAttr { mode, uid, gid, size, atime: accessed, mtime: modified, .. } = changes;
+        let mode = mode.map(|mode| mode.bits().into());
         let times = Timestamps { last_access: timespec(accessed), last_modification: timespec(modified) };
         // Ignore the times that come with a truncation, because the truncation updates them by itself, even
         // for a user who may not set them explicitly.
@@ -191,12 +200,15 @@ impl fuser::Filesystem for ChaosFuse {
         header: &Header,
         file: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _: u32,
+        kind: FileType,
+        mode: Mode,
+        _: Mode,
         device: u32,
         owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
+        let mode = type_bits(kind) | u32::from(mode.bits());
         self.ask(
             header,
             file,
@@ -210,12 +222,18 @@ impl fuser::Filesystem for ChaosFuse {
         header: &Header,
         file: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _: u32,
+        mode: Mode,
+        _: Mode,
         owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
-        self.ask(header, file, make(name, NewNodeKind::Directory, mode, owner), ChaosReply::Entry(reply));
+        self.ask(
+            header,
+            file,
+            make(name, NewNodeKind::Directory, mode.bits().into(), owner),
+            ChaosReply::Entry(reply),
+        );
     }
 
     fn symlink(
@@ -225,6 +243,7 @@ impl fuser::Filesystem for ChaosFuse {
         name: &OsStr,
         target: &Path,
         owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         self.ask(
@@ -240,17 +259,18 @@ impl fuser::Filesystem for ChaosFuse {
         header: &Header,
         file: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _: u32,
-        flags: i32,
+        mode: Mode,
+        _: Mode,
+        flags: OpenFlags,
         _: bool,
         owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         self.ask(
             header,
             file,
-            make(name, NewNodeKind::File(open_flags(flags)), mode, owner),
+            make(name, NewNodeKind::File(open_flags(flags.0)), mode.bits().into(), owner),
             ChaosReply::Create(reply),
         );
     }
@@ -343,10 +363,10 @@ impl fuser::Filesystem for ChaosFuse {
         handle: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: fuser::FallocateFlags,
         reply: ReplyEmpty,
     ) {
-        let flags = FallocateFlags::from_bits_retain(mode.cast_unsigned());
+        let flags = FallocateFlags::from_bits_retain(mode.bits().cast_unsigned());
         let what = KernelOperation::Allocate { handle: handle.0, offset, length, flags };
         self.ask(header, file, what, ChaosReply::Empty(reply));
     }
@@ -462,11 +482,12 @@ impl fuser::Filesystem for ChaosFuse {
         file: INodeNo,
         name: &OsStr,
         bytes: &[u8],
-        flags: i32,
+        flags: fuser::XattrFlags,
         _: u32,
+        _: bool,
         reply: ReplyEmpty,
     ) {
-        let flags = Some(XattrFlags::from_bits_retain(flags.cast_unsigned()));
+        let flags = Some(XattrFlags::from_bits_retain(flags.bits().cast_unsigned()));
         self.ask_with(
             header,
             file,
@@ -493,11 +514,11 @@ impl fuser::Filesystem for ChaosFuse {
         owner: LockOwner,
         start: u64,
         end: u64,
-        kind: i32,
-        pid: u32,
+        kind: LockType,
+
         reply: ReplyLock,
     ) {
-        let lock = self.lock(handle, owner, (start, end), kind, pid);
+        let lock = self.lock(handle, owner, (start, end), kind, 0);
         self.ask(header, file, KernelOperation::TestLock(lock), ChaosReply::Lock(reply));
     }
 
@@ -509,7 +530,7 @@ impl fuser::Filesystem for ChaosFuse {
         owner: LockOwner,
         start: u64,
         end: u64,
-        kind: i32,
+        kind: LockType,
         pid: u32,
         waits: bool,
         reply: ReplyEmpty,
@@ -524,7 +545,7 @@ impl fuser::Filesystem for ChaosFuse {
         file: INodeNo,
         handle: FileHandle,
         owner: LockOwner,
-        kind: i32,
+        kind: LockType,
         pid: u32,
         waits: bool,
         reply: ReplyEmpty,

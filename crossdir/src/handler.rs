@@ -66,7 +66,7 @@ impl CrossdirHandler {
         if let Some((name, object, needs)) = asked.filter(|_| !caller.is_daemon()) {
             // For operations that non-admins may perform, the audit log names the affected entry only if the
             // request was refused.
-            let named = Some(object).filter(|_| error.is_some() || needs == Needs::ADMIN);
+            let named = (error.is_some() || needs == Needs::ADMIN).then_some(object);
             audit::answered(caller, name, named.as_slice(), error);
         }
         pb::CrossdirReply { header: self.shell.header(), result: Some(result) }

@@ -1,6 +1,6 @@
 # One image for hosts, gateways, clients and the CSI driver. Build it at the top of the checkout:
 #   docker build -f deploy/container/Dockerfile -t localhost/eggsfs:0.6.0-dev .
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /source
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/source/target \

@@ -96,7 +96,7 @@ impl KeptView {
         let run = move || {
             if !answer.is_closed() {
                 let result = read(&Views::new(&self));
-                let _ = answer.send(Some(result).filter(|_| !self.is_lacking.get()));
+                let _ = answer.send((!self.is_lacking.get()).then_some(result));
             }
         };
         READ.run(run).map_err(|error| ConsensusError::Storage(error.to_string()))?;

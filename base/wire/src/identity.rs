@@ -10,8 +10,8 @@ use std::io;
 use std::sync::Arc;
 
 use eggs_proto::{ClusterId, address};
-use p256::elliptic_curve::sec1::ToEncodedPoint as _;
-use p256::{EncodedPoint, SecretKey};
+use p256::elliptic_curve::sec1::ToSec1Point as _;
+use p256::{Sec1Point, SecretKey};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
     KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SignatureAlgorithm, SigningKey,
@@ -50,7 +50,7 @@ const PURPOSE: &[u8] = b"eggsfs certificate authority";
 /// The certificate authority of a cluster.
 pub(crate) struct Authority {
     key: SecretKey,
-    public: EncodedPoint,
+    public: Sec1Point,
 }
 
 impl Authority {
@@ -62,7 +62,7 @@ impl Authority {
         loop {
             let derived = hmac::sign(&secret, &[PURPOSE, &[attempt]].concat());
             if let Ok(key) = SecretKey::from_slice(derived.as_ref()) {
-                let public = key.public_key().to_encoded_point(false);
+                let public = key.public_key().to_sec1_point(false);
                 return Authority { key, public };
             }
             attempt = attempt.wrapping_add(1);

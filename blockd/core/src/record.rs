@@ -334,11 +334,11 @@ impl PageSums {
                 self.add(&page);
             }
         }
-        let mut whole = piece.chunks_exact(PAGE);
-        for page in &mut whole {
+        let (pages, rest) = piece.as_chunks::<PAGE>();
+        for page in pages {
             self.add(page);
         }
-        self.page.extend_from_slice(whole.remainder());
+        self.page.extend_from_slice(rest);
     }
 
     /// Returns the ordinary CRC-32 of all bytes so far. Only the bytes of an unfinished page need to be

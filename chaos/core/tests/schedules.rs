@@ -252,7 +252,7 @@ impl ScheduleRun {
         };
         let author = if self.bug == Some(Bug::NamesAnotherAuthor) { ClientId(0) } else { call.client };
         // Occasionally simulate that the overwritten bytes cannot be read.
-        let overwritten = Some(overwritten).filter(|_| self.below(50) > 0);
+        let overwritten = (self.below(50) > 0).then_some(overwritten);
         self.world.file_changed(&Call { client: author, ..*call }, regular(former.len()), overwritten);
         self.made(call.client, Subject::File(call.file), Value::Bytes(present));
     }

@@ -4,10 +4,9 @@
 use std::time::{Duration, SystemTime};
 
 use eggs_chaos_core::{Attributes, FileId};
-use fuser::{FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo};
+use fuser::{FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo, LockType};
 use rustix::io::{Errno, Result};
 
-use super::{READ_LOCK, UNLOCK, WRITE_LOCK};
 use crate::request::KernelReply;
 
 /// The size of reads and writes that `stat` suggests to programs.
@@ -81,12 +80,12 @@ impl ChaosReply {
                     fragment,
                 );
             }
-            (ChaosReply::Lock(reply), KernelReply::Conflict(None)) => reply.locked(0, 0, UNLOCK, 0),
+            (ChaosReply::Lock(reply), KernelReply::Conflict(None)) => reply.locked(0, 0, LockType::Unlock, 0),
             (ChaosReply::Lock(reply), KernelReply::Conflict(Some(lock))) => {
                 reply.locked(
                     lock.start,
                     lock.end,
-                    if lock.exclusive { WRITE_LOCK } else { READ_LOCK },
+                    if lock.exclusive { LockType::Write } else { LockType::Read },
                     lock.pid,
                 );
             }

@@ -163,7 +163,7 @@ impl From<eggs_trees::Error> for CommandFailure {
         {
             return CommandFailure::refused("", words);
         }
-        let missing = Some(error.subject()).filter(|_| error.refusal() == Some(Refusal::NotFound));
+        let missing = (error.refusal() == Some(Refusal::NotFound)).then_some(error.subject());
         let in_mount = missing.and_then(|path| InMount::find(path.as_bytes())).map(|found| found.advice());
         let reason = match in_mount.as_deref().or_else(|| error.hint().and_then(advice)) {
             Some(advice) => format!("{}; {advice}", error.reason()),

@@ -217,7 +217,7 @@ impl CopyTree {
     fn attributes(&self, of: Option<&Metadata>, usual_mode: u32) -> NewAttributes {
         match of {
             Some(of) if self.exactly => {
-                let mtime = Some(of.mtime.0).filter(|_| !of.mtime.is_unset());
+                let mtime = (!of.mtime.is_unset()).then_some(of.mtime.0);
                 NewAttributes { mode: of.mode, uid: of.uid, gid: of.gid, mtime }
             }
             Some(of) => own_copy(self.view.client(), of),

@@ -86,7 +86,7 @@ impl Trees {
                 if finder.options.matches(path.name().unwrap_or(b"/"), &found) {
                     finder.report(&root.path, &found)?;
                 }
-                let roots = Some(root).filter(|_| finder.enters(found.inode, 0));
+                let roots = finder.enters(found.inode, 0).then_some(root);
                 pages::visit(finder.clone(), view, roots.into_iter().collect(), &finder.run).await
             };
             finder.run.finish(result.await, *finder.matched.lock())

@@ -129,7 +129,7 @@ impl<'a> CopyEnds<'a> {
             // A directory may be copied into one of its ancestors, as a copy within the cluster allows. But
             // if the mount point is below the root of the local tree, the mount's contents could be copied
             // anywhere.
-            Some(("the copy could overwrite its own source", false)).filter(|_| below != Path::new(""))
+            (below != Path::new("")).then_some(("the copy could overwrite its own source", false))
         }
     }
 

@@ -104,7 +104,7 @@ impl Progress {
     /// Subtracts bytes that turned out not to need copying from the expected total.
     pub(crate) fn expect_fewer_bytes(&self, bytes: u64) {
         let _ =
-            self.counts.bytes_total.fetch_update(Relaxed, Relaxed, |total| Some(total.saturating_sub(bytes)));
+            self.counts.bytes_total.try_update(Relaxed, Relaxed, |total| Some(total.saturating_sub(bytes)));
     }
 
     /// Returns a clone whose [`Progress::copying`] throttles work to this many bytes per second.

@@ -272,7 +272,9 @@ fn scan_sizes(progress: &Progress, trees: Vec<PathBuf>) -> Arc<Progress> {
         for found in trees.iter().flat_map(|tree| walkdir::WalkDir::new(tree).min_depth(1)) {
             let Some(progress) = progress.upgrade() else { return };
             let found = found.ok().filter(|found| !is_partial(found.file_name().as_bytes()));
-            if let Some(file) = found.and_then(|found| found.metadata().ok()).filter(Metadata::is_file) {
+            if let Some(file) =
+                found.and_then(|found| found.metadata().ok()).filter(walkdir::Metadata::is_file)
+            {
                 progress.expect_bytes(file.len());
             }
         }

@@ -30,13 +30,13 @@ use eggs_mount_core::{Errno, Event, FileRequest, HandleId, NodeId, Reply, Reques
 use eggs_proto::acl::{SETGID, is_acl};
 use eggs_proto::{Device, SpecialFile, Time};
 use fuser::{
-    AccessFlags, BsdFileFlags, CopyFileRangeFlags, FileHandle, Filesystem, INodeNo, IoctlFlags, KernelConfig,
-    LockOwner, OpenAccMode, OpenFlags, PollEvents, PollFlags, PollNotifier, RenameFlags, ReplyAttr,
-    ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl,
-    ReplyLock, ReplyLseek, ReplyOpen, ReplyPoll, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, StatxMask,
-    TimeOrNow, WriteFlags,
+    AccessFlags, CopyFileRangeFlags, FileHandle, FileType, Filesystem, INodeNo, IoctlFlags, KernelConfig,
+    LockOwner, LockType, Mode, OpenAccMode, OpenFlags, PollEvents, PollNotifier, RenameFlags, ReplyAttr,
+    ReplyCopyFileRange, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry,
+    ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen, ReplyPoll, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr,
+    SecurityContext, SetAttr, StatxMask, TimeOrNow, Whence, WriteFlags,
 };
-use libc::{O_APPEND, O_EXCL, O_TRUNC, SEEK_DATA, SEEK_HOLE, XATTR_CREATE, XATTR_REPLACE};
+use libc::{O_APPEND, O_EXCL, O_TRUNC, XATTR_CREATE, XATTR_REPLACE};
 use tokio_util::sync::CancellationToken;
 
 use self::locks::{KernelLockRequest, taking};
@@ -54,7 +54,8 @@ pub(crate) use reply::Responder;
 pub(crate) use session::{Notifier, Session, mount_device};
 pub(crate) use sync_listener::SyncListener;
 
-const PERMISSIONS: u32 = 0o7777;
+/// The most bytes that one `copy_file_range` request copies: the whole pages below 4 GiB.
+const COPY_BYTES_MAX: u32 = 0xffff_f000;
 /// Reads and writes longer than this are handed to the runtime, because copying their data on the
 /// request-reading thread would delay the next requests.
 const EAGER_BYTES_MAX: usize = 128 << 10;
@@ -86,8 +87,8 @@ fn owner(owner: fuser::Owner) -> Owner {
     Owner { uid: owner.uid, gid: owner.gid }
 }
 
-fn creator(mode: u32, umask: u32, of: fuser::Owner) -> Creator {
-    Creator { mode: mode & PERMISSIONS, umask, owner: owner(of) }
+fn creator(mode: Mode, umask: Mode, of: fuser::Owner) -> Creator {
+    Creator { mode: mode.bits().into(), umask: umask.bits().into(), owner: owner(of) }
 }
 
 /// Converts a FUSE time. "Now" uses this host's clock, because programs compare the result with that clock.
@@ -98,7 +99,7 @@ fn time(time: TimeOrNow) -> Time {
     })
 }
 
-fn opening(header: &fuser::Request, flags: i32) -> Opening {
+fn opening(header: &fuser::Request, OpenFlags(flags): OpenFlags) -> Opening {
     Opening {
         write: OpenFlags(flags).acc_mode() != OpenAccMode::O_RDONLY,
         append: flags & O_APPEND != 0,
@@ -244,7 +245,7 @@ impl Filesystem for Kernel {
         header: &fuser::Request,
         ino: INodeNo,
         _: Option<FileHandle>,
-        _: u32,
+
         _: StatxMask,
         reply: ReplyStatx,
     ) {
@@ -255,22 +256,13 @@ impl Filesystem for Kernel {
         &self,
         header: &fuser::Request,
         ino: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        size: Option<u64>,
-        atime: Option<TimeOrNow>,
-        mtime: Option<TimeOrNow>,
-        _: Option<SystemTime>,
+        wanted: SetAttr,
         fh: Option<FileHandle>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<BsdFileFlags>,
         removes_setid: bool,
         reply: ReplyAttr,
     ) {
-        let mode = mode.map(|mode| mode & PERMISSIONS);
+        let SetAttr { mode, uid, gid, size, atime, mtime, .. } = wanted;
+        let mode = mode.map(|mode| mode.bits().into());
         let mtime = mtime.map(time);
         let atime = atime.map(time);
         let changes = Changes { mode, uid, gid, mtime, atime, removes_setid };
@@ -311,14 +303,22 @@ impl Filesystem for Kernel {
         header: &fuser::Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
+        kind: FileType,
+        mode: Mode,
+        umask: Mode,
         device: u32,
         of: fuser::Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         // The kernel uses mknod only for special files and regular files.
-        let special = SpecialFile::of_mode(mode);
+        let special = match kind {
+            FileType::NamedPipe => Some(SpecialFile::Fifo),
+            FileType::Socket => Some(SpecialFile::Socket),
+            FileType::CharDevice => Some(SpecialFile::CharacterDevice),
+            FileType::BlockDevice => Some(SpecialFile::BlockDevice),
+            _ => None,
+        };
         let what = special.map_or(New::File, |special| New::SpecialFile(special, Device(device)));
         let request =
             Request::Make { parent: node(parent), name: bytes(name), what, by: creator(mode, umask, of) };
@@ -330,9 +330,10 @@ impl Filesystem for Kernel {
         header: &fuser::Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
+        mode: Mode,
+        umask: Mode,
         of: fuser::Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let what = New::Directory;
@@ -358,11 +359,16 @@ impl Filesystem for Kernel {
         name: &OsStr,
         target: &Path,
         of: fuser::Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let what = New::Link(bytes(target.as_os_str()));
-        let request =
-            Request::Make { parent: node(parent), name: bytes(name), what, by: creator(0o777, 0, of) };
+        let request = Request::Make {
+            parent: node(parent),
+            name: bytes(name),
+            what,
+            by: creator(Mode::from_bits_retain(0o777), Mode::empty(), of),
+        };
         self.ask(request, FuseReplySlot::Entry(reply).of("symlink", header));
     }
 
@@ -406,7 +412,7 @@ impl Filesystem for Kernel {
         removes_setid: bool,
         reply: ReplyOpen,
     ) {
-        let how = Opening { removes_setid, ..opening(header, flags.0) };
+        let how = Opening { removes_setid, ..opening(header, flags) };
         self.ask_to_read(
             header,
             ino,
@@ -481,11 +487,11 @@ impl Filesystem for Kernel {
         owner: LockOwner,
         first: u64,
         last: u64,
-        how: i32,
-        pid: u32,
+        how: LockType,
+
         reply: ReplyLock,
     ) {
-        let lock = KernelLockRequest { open: (ino, fh), owner, bytes: Some((first, last)), how, pid };
+        let lock = KernelLockRequest { open: (ino, fh), owner, bytes: Some((first, last)), how, pid: 0 };
         self.lock(header, lock, Action::Test, FuseReplySlot::Lock(reply).of("getlk", header));
     }
 
@@ -497,7 +503,7 @@ impl Filesystem for Kernel {
         owner: LockOwner,
         first: u64,
         last: u64,
-        how: i32,
+        how: LockType,
         pid: u32,
         waits: bool,
         reply: ReplyEmpty,
@@ -512,7 +518,7 @@ impl Filesystem for Kernel {
         ino: INodeNo,
         fh: FileHandle,
         owner: LockOwner,
-        how: i32,
+        how: LockType,
         pid: u32,
         waits: bool,
         reply: ReplyEmpty,
@@ -605,11 +611,12 @@ impl Filesystem for Kernel {
         ino: INodeNo,
         name: &OsStr,
         value: &[u8],
-        flags: i32,
+        flags: fuser::XattrFlags,
         _: u32,
+        _: bool,
         reply: ReplyEmpty,
     ) {
-        let when = match flags & (XATTR_CREATE | XATTR_REPLACE) {
+        let when = match flags.bits() & (XATTR_CREATE | XATTR_REPLACE) {
             XATTR_CREATE => When::Missing,
             XATTR_REPLACE => When::There,
             _ => When::Always,
@@ -674,11 +681,12 @@ impl Filesystem for Kernel {
         header: &fuser::Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
-        flags: i32,
+        mode: Mode,
+        umask: Mode,
+        flags: OpenFlags,
         _: bool,
         of: fuser::Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let how = opening(header, flags);
@@ -708,9 +716,8 @@ impl Filesystem for Kernel {
         _: &fuser::Request,
         _: INodeNo,
         _: FileHandle,
-        _: PollNotifier,
         _: PollEvents,
-        _: PollFlags,
+        _: Option<PollNotifier>,
         reply: ReplyPoll,
     ) {
         reply.error(refused("poll", Errno::NOSYS));
@@ -723,10 +730,10 @@ impl Filesystem for Kernel {
         fh: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: fuser::FallocateFlags,
         reply: ReplyEmpty,
     ) {
-        let request = FileRequest::Allocate { offset, length, mode };
+        let request = FileRequest::Allocate { offset, length, mode: mode.bits() };
         self.ask_file((ino, fh), request, FuseReplySlot::Done(reply).of("fallocate", header));
     }
 
@@ -736,19 +743,12 @@ impl Filesystem for Kernel {
         header: &fuser::Request,
         ino: INodeNo,
         fh: FileHandle,
-        offset: i64,
-        whence: i32,
+        offset: u64,
+        whence: Whence,
         reply: ReplyLseek,
     ) {
-        let responder = FuseReplySlot::Offset(reply).of("lseek", header);
-        match (u64::try_from(offset), whence) {
-            (Ok(offset), SEEK_DATA | SEEK_HOLE) => {
-                let request = FileRequest::Seek { offset, to_data: whence == SEEK_DATA };
-                self.ask_file((ino, fh), request, responder);
-            }
-            (Err(_), SEEK_DATA | SEEK_HOLE) => responder.send(Err(Errno::NXIO)),
-            _ => responder.send(Err(Errno::INVAL)),
-        }
+        let request = FileRequest::Seek { offset, to_data: whence == Whence::Data };
+        self.ask_file((ino, fh), request, FuseReplySlot::Offset(reply).of("lseek", header));
     }
 
     fn copy_file_range(
@@ -762,24 +762,25 @@ impl Filesystem for Kernel {
         offset: u64,
         length: u64,
         _: CopyFileRangeFlags,
-        reply: ReplyWrite,
+        reply: ReplyCopyFileRange,
     ) {
-        // Limit the length to the 32 bits that fit in the reply. The program asks again for the rest.
         let from = (node(from_ino), handle(from_fh));
-        let length = u32::try_from(length).unwrap_or(u32::MAX);
+        // The program asks again for the rest of a longer range.
+        let length = u32::try_from(length).unwrap_or(COPY_BYTES_MAX).min(COPY_BYTES_MAX);
         let request = FileRequest::Copy { from, at, offset, length };
-        self.ask_file((ino, fh), request, FuseReplySlot::Written(reply).of("copy_file_range", header));
+        self.ask_file((ino, fh), request, FuseReplySlot::Copied(reply).of("copy_file_range", header));
     }
 
     fn tmpfile(
         &self,
         header: &fuser::Request,
         parent: INodeNo,
-        mode: u32,
-        umask: u32,
-        flags: i32,
+        mode: Mode,
+        umask: Mode,
+        flags: OpenFlags,
         _: bool,
         of: fuser::Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let how = opening(header, flags);

@@ -191,7 +191,7 @@ mod tests {
                         ..report(at, parent(at))
                     }),
                 };
-                climb.answered(Some(answer).filter(|_| at != silent));
+                climb.answered((at != silent).then_some(answer));
             }
         }
         sent

@@ -12,7 +12,7 @@ use anyhow::{Result, ensure};
 use bytes::Bytes;
 use eggs_client::{Directory, ListOptions, Replace, SmallFile};
 use eggs_proto::InodeId;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::Setup;

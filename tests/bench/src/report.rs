@@ -196,7 +196,7 @@ impl Row {
 impl Results {
     pub fn print(&self) -> Result<()> {
         let mut table = Table::new();
-        table.load_preset(presets::ASCII_MARKDOWN);
+        table.load_style(presets::ASCII_MARKDOWN);
         table.set_header(["name", "clients", "median", "min", "max", "unit", "cpu", "bound", ""]);
         for at in [1, 2, 3, 4, 6, 7] {
             if let Some(column) = table.column_mut(at) {

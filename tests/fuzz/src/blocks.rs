@@ -53,7 +53,7 @@ fn check_segment(input: &[u8]) -> bool {
 fn with_hashes(input: &[u8]) -> Vec<u8> {
     let mut segment = input.to_vec();
     for (offset, header) in
-        (0u64..).step_by(RECORD_HEADER_BYTES).zip(segment.chunks_exact_mut(RECORD_HEADER_BYTES))
+        (0u64..).step_by(RECORD_HEADER_BYTES).zip(segment.as_chunks_mut::<RECORD_HEADER_BYTES>().0)
     {
         if looks_like_a_header(header) && header[MAC_AT..] != [0; 8] {
             let message = [&header[..MAC_AT], &NUMBER.to_le_bytes(), &offset.to_le_bytes()].concat();
@@ -120,7 +120,7 @@ fn segments() -> Vec<Vec<u8>> {
 
 fn check_journal(input: &[u8]) -> bool {
     let mut bytes = [&journal::head(SEAL.service), input].concat();
-    for (number, entry) in (0u32..).zip(bytes.chunks_exact_mut(ENTRY_BYTES)).skip(1) {
+    for (number, entry) in (0u32..).zip(bytes.as_chunks_mut::<ENTRY_BYTES>().0).skip(1) {
         if entry[CRC_AT..] != [0; 4] {
             let mut hasher = crc32fast::Hasher::new_with_initial(!number);
             hasher.update(&entry[..CRC_AT]);

@@ -77,7 +77,9 @@ impl Connection {
                 break frame.payload;
             }
         };
-        if let Some(window) = settings.chunks_exact(6).find(|setting| setting[..2] == INITIAL_WINDOW) {
+        if let Some(window) =
+            settings.as_chunks::<6>().0.iter().find(|setting| setting[..2] == INITIAL_WINDOW)
+        {
             connection.window = number(&window[2..]);
         }
         let ack = Frame { kind: SETTINGS, flags: ACK, stream: 0, payload: Vec::new() };

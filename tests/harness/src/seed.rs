@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::sync::OnceLock;
 
-use rand::{RngCore as _, SeedableRng as _};
+use rand::{Rng as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 
 /// Returns the seed of this run: `EGGS_TEST_SEED` if it is set, and otherwise a random one. It is printed

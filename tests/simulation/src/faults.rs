@@ -15,7 +15,7 @@ use eggs_consensus_core::GroupId;
 use eggs_proto::pb;
 use eggs_proto::pb::registry_request::Op;
 pub(crate) use network::Partition;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 use crate::WorkloadKind;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use eggs_consensus_core::PeerBatch;
 use eggs_proto::{StoreId, Time};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use crate::faults::Fault;

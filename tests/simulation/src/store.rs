@@ -22,7 +22,7 @@ use eggs_machine::{Machine, MemoryTable, group};
 use eggs_proto::limits::LEVEL;
 use eggs_proto::time::HybridClock;
 use eggs_proto::{SessionId, StoreId, Time, pb};
-use rand::{Rng, RngCore};
+use rand::{Rng, RngExt};
 
 use crate::bug::Bug;
 use crate::kernel::{Envelope, Kernel, NodeId, PeerEnvelope, Timer};

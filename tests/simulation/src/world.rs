@@ -10,7 +10,7 @@ use std::sync::mpsc::{Receiver, channel};
 use eggs_consensus_core::{GroupId, GroupStatus};
 use eggs_proto::limits::LEVEL_PAST;
 use eggs_proto::{ShardId, StoreId, pb};
-use rand::Rng;
+use rand::RngExt;
 
 use crate::Report;
 use crate::client::Client;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use eggs_consensus_core::Membership;
 use eggs_machine::{MemoryTable, Table, Tx};
 use eggs_proto::StoreId;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 
 use super::*;
@@ -69,7 +69,7 @@ pub(super) fn random_changes(chance: &mut ChaCha8Rng) -> Vec<(String, Option<Vec
         let length = if chance.random_bool(0.002) { 30_000 } else { chance.random_range(0..300) };
         let mut value = vec![0; length];
         chance.fill(&mut value[..]);
-        (format!("{key:05}"), Some(value).filter(|_| !chance.random_bool(deleted)))
+        (format!("{key:05}"), (!chance.random_bool(deleted)).then_some(value))
     };
     (0..count).map(change).collect()
 }

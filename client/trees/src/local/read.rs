@@ -100,7 +100,7 @@ pub(crate) fn read_some(local: &Path, rest: Option<ReadDir>) -> std::io::Result<
     }
     found.sort_unstable_by(|a, b| a.name.cmp(&b.name));
     let more = found.len() + unreadable.len() == ENTRIES_AT_ONCE;
-    Ok(LocalPage { found, unreadable, not_kept: lacking, rest: Some(entries).filter(|_| more) })
+    Ok(LocalPage { found, unreadable, not_kept: lacking, rest: more.then_some(entries) })
 }
 
 /// Reads a small file. Returns `None` if the file has grown beyond `limit` or is being written.

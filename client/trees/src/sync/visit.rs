@@ -500,10 +500,8 @@ impl Visitor for SyncTree {
             let run = &self.copier.transfer.run;
             rollback::bring_back(run, &self.options, &node.from, &node.to, &node.path).await?;
         }
-        let to = self
-            .copier
-            .open_destination(&node.to, Some(&node.state).filter(|_| !self.options.dry_run))
-            .await?;
+        let to =
+            self.copier.open_destination(&node.to, (!self.options.dry_run).then_some(&node.state)).await?;
         // Exempt the root of the sync from the file system check, because the source path may be a symlink
         // into the file system that is being copied.
         if node.path.name().is_some() && matches!(&node.from, ReadEnd::Local(path) if self.is_elsewhere(path))

@@ -43,10 +43,6 @@ fn wanted(locks: bool, more: MoreOptions) -> impl Iterator<Item = InitFlags> {
         .chain(more.nfs.then_some(InitFlags::FUSE_EXPORT_SUPPORT))
 }
 
-/// `FUSE_HAS_SYNCFS`, which protocol 7.47 offers to root. The flag is not among the [`terms`], so that a mount
-/// of an earlier release can be taken over.
-const HAS_SYNCFS: InitFlags = InitFlags::from_bits_retain(1 << 44);
-
 /// Maximum size of a write request. This matches one page of the client, and the kernel allows no more by
 /// default.
 pub(super) const WRITE_BYTES: u32 = 1 << 20;
@@ -79,7 +75,7 @@ impl Offer {
     /// Returns whether the kernel forwards sync(2) only to file systems on block devices, as Linux 6.18 to 7.3
     /// do. Earlier kernels do not forward the call at all.
     pub fn syncs_only_block_devices(self) -> bool {
-        self.minor >= 45 && self.flags & HAS_SYNCFS.bits() == 0
+        self.minor >= 45 && self.flags & InitFlags::FUSE_HAS_SYNCFS.bits() == 0
     }
 
     /// Rebuilds the INIT request that made this offer: a `fuse_in_header` and a `fuse_init_in`.
@@ -109,7 +105,10 @@ pub(crate) fn terms(cluster: ClusterId, options: &Options, more: MoreOptions) ->
 }
 
 pub(super) fn negotiate(config: &mut KernelConfig, locks: bool, more: MoreOptions) -> Offer {
-    for wanted in wanted(locks, more).chain([HAS_SYNCFS]) {
+    // This process may take over a connection of an earlier release, which has the short form of `setxattr`.
+    config.remove_capabilities(InitFlags::FUSE_SETXATTR_EXT);
+    // For the same reason, `FUSE_HAS_SYNCFS` is not among the `terms`.
+    for wanted in wanted(locks, more).chain([InitFlags::FUSE_HAS_SYNCFS]) {
         if let Err(refused) = config.add_capabilities(wanted) {
             tracing::debug!(?refused, "the kernel lacks a capability");
         }

@@ -3,7 +3,7 @@
 use eggs_mount_core::locks::{Action, LockCall, LockOwner, Mode, Range};
 use eggs_mount_core::{Errno, RequestId};
 use eggs_proto::pb::LockKind;
-use fuser::{FileHandle, INodeNo};
+use fuser::{FileHandle, INodeNo, LockType};
 
 use super::{Kernel, Responder, handle, node};
 
@@ -13,8 +13,7 @@ pub(super) struct KernelLockRequest {
     pub owner: fuser::LockOwner,
     /// The first and last byte of the range, or `None` for flock(2).
     pub bytes: Option<(u64, u64)>,
-    /// `F_RDLCK`, `F_WRLCK` or `F_UNLCK`.
-    pub how: i32,
+    pub how: LockType,
     pub pid: u32,
 }
 
@@ -35,10 +34,10 @@ impl Kernel {
             return responder.send(Err(Errno::IO));
         }
         let (action, mode) = match how {
-            libc::F_RDLCK => (action, Mode::Shared),
-            libc::F_WRLCK => (action, Mode::Exclusive),
-            libc::F_UNLCK if action != Action::Test => (Action::Unlock, Mode::Shared),
-            _ => return responder.send(Err(Errno::INVAL)),
+            LockType::Read => (action, Mode::Shared),
+            LockType::Write => (action, Mode::Exclusive),
+            LockType::Unlock if action != Action::Test => (Action::Unlock, Mode::Shared),
+            LockType::Unlock => return responder.send(Err(Errno::INVAL)),
         };
         if matches!(action, Action::Try | Action::Wait)
             && let Some(export) = &self.mount.export

@@ -14,9 +14,9 @@ use eggs_mount_core::{Errno, NodeId, Reply};
 use eggs_proto::limits::NAME_BYTES_MAX;
 use eggs_proto::{InodeType, SpecialFile, Time};
 use fuser::{
-    FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo, ReplyAttr, ReplyCreate, ReplyData,
-    ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLock, ReplyLseek, ReplyOpen,
-    ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, StatxAttr,
+    FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo, LockType, ReplyAttr, ReplyCopyFileRange,
+    ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLock,
+    ReplyLseek, ReplyOpen, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, StatxAttr,
 };
 use metrics::{counter, histogram};
 use tokio::sync::oneshot;
@@ -118,6 +118,7 @@ pub(super) enum FuseReplySlot {
     Open(ReplyOpen),
     Create(ReplyCreate),
     Written(ReplyWrite),
+    Copied(ReplyCopyFileRange),
     Offset(ReplyLseek),
     Done(ReplyEmpty),
     Lock(ReplyLock),
@@ -181,11 +182,15 @@ impl FuseReplySlot {
                 counter!("eggs_mount_written_bytes_total").increment(bytes.into());
                 to.written(bytes);
             }
-            (FuseReplySlot::Offset(to), Ok(Reply::Offset(offset))) => to.offset(offset.cast_signed()),
+            (FuseReplySlot::Copied(to), Ok(Reply::Written(bytes))) => {
+                counter!("eggs_mount_written_bytes_total").increment(bytes.into());
+                to.copied(bytes.into());
+            }
+            (FuseReplySlot::Offset(to), Ok(Reply::Offset(offset))) => to.offset(offset),
             (FuseReplySlot::Done(to), Ok(Reply::Done)) => to.ok(),
-            (FuseReplySlot::Lock(to), Ok(Reply::Done)) => to.locked(0, 0, libc::F_UNLCK, 0),
+            (FuseReplySlot::Lock(to), Ok(Reply::Done)) => to.locked(0, 0, LockType::Unlock, 0),
             (FuseReplySlot::Lock(to), Ok(Reply::Blocked(Blocker { range, pid }))) => {
-                let how = if range.mode == Mode::Exclusive { libc::F_WRLCK } else { libc::F_RDLCK };
+                let how = if range.mode == Mode::Exclusive { LockType::Write } else { LockType::Read };
                 to.locked(range.first, range.last.min(i64::MAX as u64), how, pid);
             }
             (FuseReplySlot::Names(to), Ok(Reply::Names(names))) => send_names(to, &names),
@@ -225,6 +230,7 @@ impl FuseReplySlot {
             FuseReplySlot::Open(to) => to.error(errno),
             FuseReplySlot::Create(to) => to.error(errno),
             FuseReplySlot::Written(to) => to.error(errno),
+            FuseReplySlot::Copied(to) => to.error(errno),
             FuseReplySlot::Offset(to) => to.error(errno),
             FuseReplySlot::Lock(to) => to.error(errno),
             FuseReplySlot::Done(to) => to.error(errno),
@@ -266,7 +272,7 @@ fn send_names_plus(mut to: ReplyDirectoryPlus, names: &[Named]) {
         };
         let name = OsStr::from_bytes(name);
         let generation = entry.as_ref().map_or(Generation(0), |entry| generation(&entry.shown));
-        if to.add(INodeNo(node.0), *offset, name, &believed, &attributes, generation) {
+        if to.add(*offset, name, &believed, &attributes, generation) {
             tracing::error!("a page of directory entries does not fit in the reply buffer");
             break;
         }

@@ -46,7 +46,7 @@ impl BudgetShare {
     fn take(count: &Arc<AtomicU64>, amount: u64, limit: u64) -> Option<BudgetShare> {
         let add = |used: u64| Some(used + amount).filter(|&sum| sum <= limit);
         count
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, add)
             .ok()
             .map(|_| BudgetShare(Arc::clone(count), amount))
     }

@@ -95,7 +95,7 @@ fn staged(medium: &'static str) -> metrics::Gauge {
 /// Adds to a counter unless that would exceed the limit, and returns whether it did.
 fn charge(counter: &AtomicU64, bytes: u64, limit: u64) -> bool {
     let add = |used: u64| used.checked_add(bytes).filter(|&used| used <= limit);
-    counter.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
+    counter.try_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
 }
 
 pub(crate) async fn blocking<T: Send + 'static>(

@@ -104,7 +104,7 @@ fn expect(invariant: &str, damage: impl FnOnce(&mut DamageFixture)) {
 fn sh_1_reports_undecodable_rows() {
     expect("SH-1", |fixture| fixture.put(b"Q".to_vec(), vec![]));
     expect("SH-1", |fixture| fixture.put(b"D123".to_vec(), vec![]));
-    for tag in [b'D', b'L', b'X', b'F', b'S', b'E', b'B', b'T', b'M'] {
+    for tag in *b"DLXFSEBTM" {
         expect("SH-1", |fixture| {
             let key = fixture.first(tag);
             fixture.put(key, vec![0xff; 5]);

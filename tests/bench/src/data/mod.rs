@@ -29,7 +29,7 @@ use anyhow::{Context, Result};
 use bytes::Bytes;
 use eggs_client::Client;
 use eggs_proto::pb::{self, PolicyKind};
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::Setup;

@@ -11,7 +11,7 @@ use anyhow::{Result, ensure};
 use bytes::Bytes;
 use eggs_client::{Client, CreateOptions, Options};
 use eggs_tests::{Process, TOO_LONG, listening_address, measured_program};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::proxy::Proxy;

@@ -19,7 +19,7 @@ use anyhow::Result;
 use bytes::Bytes;
 use clap::{Args, value_parser};
 use eggs_client::{Client, Options, SmallFile};
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 
 use super::Setup;

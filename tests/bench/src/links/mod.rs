@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use eggs_tests::{MountedDirectory, Network, Process, Readiness};
-use rand::{RngCore as _, SeedableRng as _};
+use rand::{Rng as _, SeedableRng as _};
 
 use self::systems::{Eggs, Minio, System, name_of};
 use crate::Setup;

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use eggs_client::{Client, ClientError, CreateOptions, ListOptions, Metadata, Refusal, Replace};
 use eggs_proto::Time;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand_chacha::ChaCha8Rng;
 use tokio::sync::RwLock;
 

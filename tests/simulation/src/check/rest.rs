@@ -5,7 +5,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use eggs_proto::{ShardId, pb};
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 use crate::client::calls::Calls;

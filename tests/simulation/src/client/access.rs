@@ -13,7 +13,7 @@ use eggs_proto::pb::registry_reply::Result as Answer;
 use eggs_proto::pb::registry_request::Op;
 use eggs_proto::pb::{crossdir_request, shard_request, write_op};
 use eggs_proto::{CrossdirError, InodeId, RegistryError, ServiceError, ShardError, pb};
-use rand::RngCore;
+use rand::Rng;
 
 use super::calls::{Calls, GaveUp, refusal};
 use super::port::Port;

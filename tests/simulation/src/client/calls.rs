@@ -34,7 +34,7 @@ use eggs_wire_core::leaders::Target;
 use eggs_wire_core::replies;
 use eggs_wire_core::retry::Backoff;
 use prost::Message;
-use rand::RngCore;
+use rand::Rng;
 
 use super::Task;
 use super::port::Port;
@@ -198,7 +198,7 @@ impl Calls {
     }
 
     pub fn pause(&self, backoff: &mut Backoff) -> u64 {
-        let entropy = self.port.random(RngCore::next_u64);
+        let entropy = self.port.random(Rng::next_u64);
         u64::try_from(backoff.pause(entropy).as_nanos()).unwrap_or(MILLISECOND)
     }
 

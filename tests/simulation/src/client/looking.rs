@@ -6,7 +6,7 @@ use bytes::Bytes;
 use eggs_proto::pb::shard_reply::Result as ShardAnswer;
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, pb};
-use rand::Rng;
+use rand::RngExt;
 
 use super::calls::{GaveUp, refusal};
 use super::files::{FileError, one};

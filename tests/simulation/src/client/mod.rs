@@ -49,7 +49,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
-use rand::RngCore;
+use rand::Rng;
 
 use crate::kernel::{Envelope, Kernel, Timer};
 use crate::nodes::{Cluster, NodeContext, Process};

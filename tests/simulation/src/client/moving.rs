@@ -11,7 +11,7 @@ use eggs_proto::pb::shard_reply::Result as ShardAnswer;
 use eggs_proto::pb::shard_request::Op as Read;
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::{InodeId, ServiceError, ShardError, pb};
-use rand::RngCore;
+use rand::Rng;
 
 use super::calls::{Calls, refusal};
 use super::files::{FileError, one, other_policies, policies, proof};
@@ -205,7 +205,7 @@ impl Workload {
         }
         let span = in_blocks[self.port().below(in_blocks.len())];
         let blocks = span.blocks.as_ref().map_or(0, |blocks| blocks.blocks.len()) as u32;
-        let first = self.port().random(RngCore::next_u32) % blocks.max(1);
+        let first = self.port().random(Rng::next_u32) % blocks.max(1);
         let mut indexes = vec![first];
         if self.port().chance(30) && blocks > 1 {
             indexes.push((first + 1) % blocks);

@@ -16,7 +16,7 @@ use eggs_proto::time::ClientClock;
 use eggs_wire_core::ask::Link;
 use eggs_wire_core::lanes::{Lane, Lanes};
 use eggs_wire_core::leaders::Leaders;
-use rand::{Rng, RngCore, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use crate::bug::Bug;
@@ -103,7 +103,7 @@ impl Link for Port {
     }
 
     fn entropy(&self) -> u64 {
-        self.random(RngCore::next_u64)
+        self.random(Rng::next_u64)
     }
 
     fn leaders<R>(&self, look: impl FnOnce(&mut Leaders) -> R) -> R {

@@ -18,7 +18,7 @@ use eggs_proto::pb::shard_reply::Result as ShardAnswer;
 use eggs_proto::pb::shard_request::Op as Read;
 use eggs_proto::{BlockServiceId, InodeId, ShardId, pb};
 use eggs_shuckle_core::repairs::{Emptying, emptying};
-use rand::RngCore;
+use rand::Rng;
 
 use super::calls::{Calls, GaveUp};
 use super::workload::Common;
@@ -87,7 +87,7 @@ impl Member {
     /// Runs the heartbeat loop. This task runs concurrently with the janitor's rounds and is dropped with
     /// them.
     pub async fn run(self) {
-        let boot = self.calls.port.random(RngCore::next_u64).max(1);
+        let boot = self.calls.port.random(Rng::next_u64).max(1);
         let mut tasks = Vec::new();
         loop {
             let report = pb::RegisterJanitor {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use eggs_proto::pb::registry_request::Op;
 use eggs_proto::{BlockId, flags, pb};
-use rand::Rng;
+use rand::RngExt;
 
 use super::Fault;
 use crate::kernel::{NodeId, SECOND};

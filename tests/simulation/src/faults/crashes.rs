@@ -1,6 +1,6 @@
 //! Crashes and stalls of processes and machines.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 use super::Fault;

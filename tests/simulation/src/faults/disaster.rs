@@ -14,7 +14,7 @@ use eggs_proto::pb::registry_request::Op;
 use eggs_proto::{BlockId, BlockServiceId, GroupId, ShardId, Time, flags, pb};
 use eggs_shuckle_core::restored::{self, Restored};
 use prost::Message;
-use rand::RngCore;
+use rand::Rng;
 
 use crate::bug::Bug;
 use crate::check::backups::Cut;

@@ -1,6 +1,6 @@
 //! Network partitions of all kinds.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::SliceRandom;
 
 use super::Fault;

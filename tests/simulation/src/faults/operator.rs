@@ -5,7 +5,7 @@ use bytes::Bytes;
 use eggs_consensus_core::GroupId;
 use eggs_proto::pb::registry_request::Op;
 use eggs_proto::{Time, pb};
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 use super::Fault;

@@ -1,6 +1,6 @@
 //! Faults for the `readers` workload: a client is stalled or cut off, often for longer than its lease.
 
-use rand::Rng;
+use rand::RngExt;
 
 use super::{Fault, Partition};
 use crate::kernel::{Event, MILLISECOND, SECOND};

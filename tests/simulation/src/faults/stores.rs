@@ -2,7 +2,7 @@
 
 use eggs_consensus_core::GroupId;
 use eggs_proto::StoreId;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 use super::Fault;

@@ -1,7 +1,7 @@
 //! Faults for runs with a bucket. They are scheduled separately from the other faults, so that runs without a
 //! bucket behave the same for a given seed.
 
-use rand::Rng;
+use rand::RngExt;
 
 use super::Fault;
 use crate::kernel::{MILLISECOND, SECOND};

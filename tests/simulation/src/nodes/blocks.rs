@@ -10,7 +10,7 @@ use eggs_blockd_core::{DiskOwner, Identity, Location, Receiving, WriteAdmission}
 use eggs_proto::limits::{CLASS_FLASH, LEVEL};
 use eggs_proto::pb::backup_files_request::Op as FileOp;
 use eggs_proto::{BlockError, BlockId, BlockServiceId, ServiceError, Time, pb};
-use rand::{Rng, RngCore};
+use rand::{Rng, RngExt};
 
 use super::bucket::SharedBucket;
 use super::folders::SharedFolders;

@@ -32,7 +32,7 @@ use eggs_wire_core::leaders::Target;
 use eggs_wire_core::relay::Request;
 use eggs_wire_core::replies::refused_by_registry;
 use prost::Message;
-use rand::{Rng, RngCore};
+use rand::{Rng, RngExt};
 
 use crate::WorkloadKind;
 use crate::bug::Bug;

@@ -9,7 +9,7 @@ use eggs_blockd_core::record::{PageSums, Seal, pages, pages_match};
 use eggs_blockd_core::recovery::{Recovery, ToErase, is_whole, walk};
 use eggs_blockd_core::{Identity, Index, Location, Record, WriteAdmission};
 use eggs_proto::{BlockError, BlockId};
-use rand::Rng;
+use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
 
 use crate::disk::{NoSpace, VirtualDisk};

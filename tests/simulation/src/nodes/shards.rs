@@ -26,7 +26,7 @@ use eggs_shard_core::schema::META_KEY;
 use eggs_shard_core::shared_holds::SharedHoldAdmission;
 use eggs_shard_core::{Admitted, ShardMachine, admit, check_room};
 use prost::Message;
-use rand::RngCore;
+use rand::Rng;
 
 use super::{
     Cluster, NodeContext, Process, RegistryConnection, decode, encode, purge_check, reply_header, whole_map,

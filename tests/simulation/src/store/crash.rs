@@ -13,7 +13,7 @@ use eggs_machine::hash::StateHash;
 use eggs_machine::{Machine, MemoryTable};
 use eggs_proto::StoreId;
 use eggs_proto::time::HybridClock;
-use rand::{Rng, RngCore};
+use rand::{Rng, RngExt};
 
 use super::Store;
 use super::jobs::SHORT_RUN_BYTES;

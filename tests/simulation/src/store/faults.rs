@@ -3,7 +3,7 @@
 use eggs_consensus_core::GroupId;
 use eggs_consensus_core::memory::MemoryLog;
 use eggs_machine::Machine;
-use rand::Rng;
+use rand::RngExt;
 
 use super::Store;
 use crate::bug::Bug;

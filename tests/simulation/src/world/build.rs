@@ -6,7 +6,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use eggs_proto::ClusterId;
 use rand::seq::IndexedRandom;
-use rand::{Rng, RngCore};
+use rand::{Rng, RngExt};
 
 use super::{CLIENT_AHEAD, FAIR, Node, World};
 use crate::bug::Bug;

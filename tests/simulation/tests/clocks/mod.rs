@@ -17,7 +17,7 @@ use eggs_rules::clock::{ClockReading, GuardedClock, SETTLING};
 use eggs_rules::doubt::{self, DestructiveWork};
 use eggs_shuckle_core::{Health, RegistryMachine, Step, doubts, list_pins_by};
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 
 const DAY: i64 = 24 * 3600;
@@ -173,7 +173,7 @@ impl World {
     fn restart_after(&mut self, seconds: i64) {
         self.now += seconds;
         for host in &mut self.hosts {
-            let note = Some(host.clock.note()).filter(|_| self.bug != Some(Bug::NoteLost));
+            let note = (self.bug != Some(Bug::NoteLost)).then_some(host.clock.note());
             host.clock = GuardedClock::start(note, reading(self.now, host.error));
         }
         self.raise_clocks();

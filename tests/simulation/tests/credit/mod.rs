@@ -9,7 +9,7 @@ use eggs_proto::pb::Amount;
 use eggs_proto::{InodeId, Time, pb};
 use eggs_shard_core::quota::{Charge, Purse, QuotaVerdict, Spender};
 use eggs_shuckle_core::credit::QuotaKeeper;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 const MIB: u64 = 1 << 20;

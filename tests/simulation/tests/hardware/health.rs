@@ -15,7 +15,7 @@ use eggs_proto::{BlockId, BlockServiceId, Time, flags, pb};
 use eggs_report_core::CanStore;
 use eggs_shuckle_core::safety::Safety;
 use eggs_shuckle_core::{Kind, State, findings};
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::{IndexedRandom, IteratorRandom};
 
 use super::rack::Rack;

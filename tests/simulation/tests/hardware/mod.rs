@@ -15,7 +15,7 @@ use eggs_report_core::CanStore;
 use eggs_report_core::stopping::{StopCheck, cost_of_stopping};
 use eggs_shuckle_core::safety::Safety;
 use eggs_shuckle_core::{Kind, findings};
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 use self::rack::Rack;

@@ -14,7 +14,7 @@ use eggs_proto::{BlockId, BlockServiceId, InodeId, ShardId, Time, mac, pb, polic
 use eggs_rules::hardware::Hardware;
 use eggs_shard_core::{Cluster, ShardMachine, level, shapes};
 use prost::Message;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::registry::Registry;

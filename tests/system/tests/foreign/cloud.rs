@@ -25,7 +25,7 @@ use std::path::{Path, PathBuf};
 
 use eggs_testkit::{BucketServer, Fault, Proxy, Software};
 use eggs_tests::{Ctl, Outcome, Process, TOO_LONG, Up, bytes, rng, run, scratch};
-use rand::Rng as _;
+use rand::RngExt as _;
 
 const MIB: usize = 1 << 20;
 /// Options that make the janitor and the collector run frequently.

@@ -11,7 +11,7 @@ use std::time::Duration;
 use eggs_client::{Client, ClientError, CreateOptions, ListOptions, Replace};
 use eggs_proto::InodeType;
 use eggs_tests::{TOO_LONG, Up, bytes, rng, rounds, runtime, scratch, seed};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand_chacha::ChaCha8Rng;
 
 const ROUNDS: u32 = 6;

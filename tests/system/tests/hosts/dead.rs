@@ -7,7 +7,7 @@ use std::time::Duration;
 use eggs_client::{Client, ClientError, CreateOptions, Refusal, Replace};
 use eggs_proto::{InodeId, Time};
 use eggs_tests::{Daemons, TOO_LONG, bytes, rng, runtime, scratch, seed, until};
-use rand::Rng as _;
+use rand::RngExt as _;
 
 async fn put(client: &Client, path: &str, size: usize) {
     let options = CreateOptions { replace: Replace::File, ..CreateOptions::default() };

@@ -11,7 +11,7 @@ use eggs_tests::{
     Ctl, Daemons, Process, StoredBlock, TOO_LONG, Up, assert_same_tree, bytes, json, remove_folder, rng,
     scratch, seed, stored_blocks, until,
 };
-use rand::Rng as _;
+use rand::RngExt as _;
 
 /// Creates a local tree with files for every storage layout, many of them large enough for blocks.
 fn local_tree(folder: &Path) -> PathBuf {
@@ -156,7 +156,7 @@ enum BlockDamage {
     Wipe,
 }
 
-fn harm(block: &StoredBlock, kind: BlockDamage, rng: &mut impl rand::Rng) {
+fn harm(block: &StoredBlock, kind: BlockDamage, rng: &mut impl rand::RngExt) {
     let file = fs::File::options().read(true).write(true).open(&block.file).unwrap();
     let Extent { offset, data_at, end } = block.extent;
     let mut flip = |from: u32, to: u32| {

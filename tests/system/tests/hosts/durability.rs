@@ -16,7 +16,7 @@ use eggs_client::{Client, CreateOptions};
 use eggs_tests::{
     Daemons, Process, TOO_LONG, bytes, program, remove_folder, rng, rounds, runtime, scratch, seed, until,
 };
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::seq::IndexedRandom as _;
 
 /// Default number of rounds.
@@ -182,7 +182,7 @@ fn whole(daemons: &Daemons, written: &AtomicU64) {
 }
 
 /// Flips bits anywhere in the files a disk keeps its blocks in.
-fn flip_bits(disk: &Path, random: &mut impl rand::Rng) -> u32 {
+fn flip_bits(disk: &Path, random: &mut impl rand::RngExt) -> u32 {
     let mut files: Vec<(PathBuf, u64)> = eggs_tests::files_below(disk)
         .into_iter()
         .filter(|path| path.extension().is_some_and(|extension| extension == "seg"))

@@ -14,7 +14,7 @@ use eggs_tests::{
     runtime, scratch, seed, send_raw,
 };
 use prost::Message;
-use rand::{Rng as _, RngCore as _};
+use rand::{Rng as _, RngExt as _};
 use requests::Requests;
 
 const PATIENCE: Duration = Duration::from_secs(10);

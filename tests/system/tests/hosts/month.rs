@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use eggs_client::{Client, CreateOptions, Replace};
 use eggs_tests::{Up, bytes, files_below, rng, runtime, scratch, sized, stored_blocks, until_upgraded};
-use rand::Rng as _;
+use rand::RngExt as _;
 
 /// A month has 200 saves a day.
 const SAVES_MAX: u64 = 6000;

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use eggs_client::{Client, CreateOptions, ListOptions, Replace};
 use eggs_tests::{Up, bytes, files_below, remove_folder, rng, runtime, scratch, seed, until_upgraded};
-use rand::{Rng as _, RngCore as _};
+use rand::{Rng as _, RngExt as _};
 
 const PARTS: [&str; 3] = ["shuckle", "shard", "crossdir"];
 

@@ -10,7 +10,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use eggs_tests::{Ctl, SlowDisk, TOO_LONG, Up, bytes, rounds, run, scratch, seed, sized, until};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 /// A disk size that is too small for a new store, although a store from an earlier version may be on such a

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use eggs_client::{Client, ListOptions, SmallFile};
 use eggs_tests::{SlowDisk, Up, bytes, files_below, program, rng, run, runtime, scratch, seed};
-use rand::Rng as _;
+use rand::RngExt as _;
 use tokio::task::JoinHandle;
 
 /// The largest file size that is stored inline in the metadata, so all of its bytes go through the log.

@@ -20,7 +20,7 @@ use eggs_tests::{
     listening_address, peak_bytes, program, rng, runtime, scratch, seed, stored_blocks, until,
 };
 use prost::Message as _;
-use rand::Rng as _;
+use rand::RngExt as _;
 
 const MIB: u64 = 1 << 20;
 const HOSTS: [&str; 2] = ["blockd-a", "blockd-b"];

@@ -51,7 +51,7 @@ async fn tree(client: &Client, at: Time) -> BTreeMap<String, (InodeId, u32)> {
 }
 
 /// Makes random changes, many of which are rejected. Top-level directories are on different shards.
-async fn change(client: &Client, ctl: &Ctl, rng: &mut impl rand::Rng, count: usize) {
+async fn change(client: &Client, ctl: &Ctl, rng: &mut impl rand::RngExt, count: usize) {
     for _ in 0..count {
         let all = tree(client, Time::ZERO).await;
         let directories = all

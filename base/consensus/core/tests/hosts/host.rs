@@ -13,7 +13,7 @@ use eggs_machine::group::Applied;
 use eggs_machine::hash::StateHash;
 use eggs_machine::{Machine, MemoryTable, Outcome, Table, TableError, Tx};
 use eggs_proto::{SessionId, StoreId, Time};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 const GROUPS: u16 = 5;

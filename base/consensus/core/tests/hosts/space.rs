@@ -1,7 +1,7 @@
 //! A numerical model of the space used by three stores and an unrelated program that share one disk (CO-13).
 
 use eggs_consensus_core::space::{Disk, Freeing, Needs, Remedy};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 const MIB: u64 = 1 << 20;

@@ -7,7 +7,7 @@ use std::path::Path;
 use bytes::Bytes;
 use eggs_consensus::{GroupId, Handle, spawn};
 use eggs_proto::SessionId;
-use rand::{RngCore as _, SeedableRng as _};
+use rand::{Rng as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 
 use super::{machine_of, options, row, start, write};

@@ -12,7 +12,7 @@ use std::process::Command;
 use bytes::Bytes;
 use eggs_consensus::{ConsensusError, GroupId, spawn};
 use eggs_proto::SessionId;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::{crash, machine_of, options, row, start, write};

@@ -51,7 +51,7 @@ pub fn asked(root: &Command, line: &str) -> Option<CompletionRequest> {
     let mut shuckle = None;
     for word in before {
         if let Some(option) = option.take() {
-            shuckle = Some(word.clone()).filter(|_| option.get_long() == Some("shuckle")).or(shuckle);
+            shuckle = (option.get_long() == Some("shuckle")).then_some(word.clone()).or(shuckle);
         } else if only_operands || word == "-" || !word.starts_with('-') {
             match command.find_subcommand(word) {
                 Some(below) if operands == 0 => command = below,

@@ -97,7 +97,7 @@ fn decode(contents: &[u8]) -> Cow<'_, str> {
         [0xfe, 0xff, ..] => u16::from_be_bytes,
         _ => return String::from_utf8_lossy(contents),
     };
-    let units: Vec<u16> = contents.chunks_exact(2).map(|pair| unit([pair[0], pair[1]])).collect();
+    let units: Vec<u16> = contents.as_chunks::<2>().0.iter().map(|&pair| unit(pair)).collect();
     String::from_utf16_lossy(&units).into()
 }
 

@@ -39,7 +39,7 @@ impl FileCore {
     /// if the file is a log that has grown: it is written with `O_APPEND`, or looks like the output of a
     /// program.
     pub(super) fn end_round(&mut self) -> PublicationDue {
-        let verdict = Some(self.pace.end_round()).filter(|_| !self.rules.whole_files);
+        let verdict = (!self.rules.whole_files).then_some(self.pace.end_round());
         let has_grown = self.size() > 0 && self.layers.is_changed() && self.handles.want_publication();
         match verdict {
             _ if !has_grown => PublicationDue::Not,

@@ -49,7 +49,7 @@ impl Names {
         let is_known = is_exact && self.nodes.of_inode(View::Now, inode).is_none();
         // If `is_exact` is set, a single write created the inode and its name, so the directory changed at
         // the same instant.
-        self.has_changed(parent, place, Some(at).filter(|_| is_exact));
+        self.has_changed(parent, place, is_exact.then_some(at));
         let found = new_inode(inode, what, permissions.clone(), at);
         let mut entry = self.entry((View::Now, place.clone()), found, self.changes);
         if !is_known {

@@ -14,7 +14,7 @@ use eggs_proto::pb::shard_reply::Result as ShardAnswer;
 use eggs_proto::pb::shard_request::Op as ShardOp;
 use eggs_proto::{GroupId, Time, pb};
 use eggs_wire_core::ask::Link as _;
-use rand::RngCore;
+use rand::Rng;
 
 use super::BackupContext;
 use crate::bug::Bug;
@@ -132,6 +132,6 @@ impl BackupSource for Leaders {
     }
 
     fn entropy(&self) -> u64 {
-        self.line.calls.port.random(RngCore::next_u64)
+        self.line.calls.port.random(Rng::next_u64)
     }
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use eggs_testkit::{Fault, Software};
 use eggs_tests::{Ctl, TOO_LONG, Up, bytes, remove_folder, rng, rounds, until};
-use rand::Rng as _;
+use rand::RngExt as _;
 use serde_json::{Value, json};
 
 use super::{Cloud, make_files, write};

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use eggs_tests::{Process, TOO_LONG, Up, blocks, reserve_port, rng, rounds, seed, until};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rustix::process::Signal;
 
 use super::{Cluster, QUICK, SUITE_TOO_LONG, beside, passes};

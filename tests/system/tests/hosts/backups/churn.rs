@@ -11,7 +11,7 @@ use std::time::Duration;
 use eggs_client::{AttributeChanges, Client, ClientError, Death, ListOptions, Replace};
 use eggs_proto::Time;
 use eggs_tests::{Shown, Up, bytes, length_and_crc, rng, until_hard_links_are_allowed, until_upgraded};
-use rand::Rng;
+use rand::RngExt;
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
@@ -181,7 +181,7 @@ async fn work(
 }
 
 /// Returns the steps of one round. Each round uses the next directory pair.
-fn steps(home: &str, round: usize, rng: &mut impl Rng) -> Vec<Step> {
+fn steps(home: &str, round: usize, rng: &mut impl RngExt) -> Vec<Step> {
     let pair = |round: usize| PAIRS[round % PAIRS.len()].map(|top| format!("{top}/{home}"));
     let [first, second] = pair(round);
     let [file, link, moved] =

@@ -10,7 +10,7 @@ use eggs_tests::{
     Ctl, Process, TOO_LONG, Up, assert_same_shown, backup_files, bytes, default_disks, flip_file, has_backup,
     listing, now, read_trees, rng, rounds, run, runtime, scratch,
 };
-use rand::Rng as _;
+use rand::RngExt as _;
 use rustix::process::Signal;
 
 use super::{copy_disks, cut};

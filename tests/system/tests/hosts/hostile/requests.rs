@@ -8,7 +8,7 @@ mod shard;
 
 use eggs_proto::limits::PROTOCOL_VERSION;
 use eggs_proto::{InodeId, pb};
-use rand::{Rng as _, RngCore as _};
+use rand::{Rng as _, RngExt as _};
 use rand_chacha::ChaCha8Rng;
 
 /// Generator of random requests, most of which are invalid in only a few places.

@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 
 use eggs_tests::{MountedDirectory, TOO_LONG, rng, rounds, run, until};
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::{Cluster, LIMIT};
 

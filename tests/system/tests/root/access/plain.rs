@@ -200,8 +200,8 @@ pub fn login(line: &str) -> pb::Login {
     let word = line.strip_prefix("eggs-login-").expect("a login");
     let digits = word.bytes().map(|digit| DIGITS.iter().position(|known| *known == digit).expect("base32"));
     let bits: Vec<usize> = digits.flat_map(|digit| (0..5).rev().map(move |bit| digit >> bit & 1)).collect();
-    let byte = |bits: &[usize]| bits.iter().fold(0, |byte, bit| byte << 1 | *bit as u8);
-    let bytes: Vec<u8> = bits.chunks_exact(8).map(byte).collect();
+    let byte = |bits: &[usize; 8]| bits.iter().fold(0, |byte, bit| byte << 1 | *bit as u8);
+    let bytes: Vec<u8> = bits.as_chunks::<8>().0.iter().map(byte).collect();
     let (login, crc) = bytes.split_last_chunk().expect("a CRC");
     assert_eq!(crc32fast::hash(login), u32::from_le_bytes(*crc));
     prost::Message::decode(login).expect("a login")

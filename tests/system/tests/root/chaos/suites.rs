@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use eggs_tests::{rng, rounds};
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::{ChaosFixture, finish};
 

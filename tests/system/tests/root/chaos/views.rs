@@ -10,7 +10,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use eggs_tests::{Process, TOO_LONG, files_below, rng, rounds, seed, until};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rustix::fs::FlockOperation;
 use rustix::io::Errno;
 use serde_json::Value;

@@ -16,7 +16,7 @@ use eggs_tests::{
     Ctl, FileSystem, LoopDrive, TOO_LONG, Up, bytes, flip_block, rng, rounds, run, runtime, scratch,
     stored_blocks, until,
 };
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::{IndexedRandom, SliceRandom};
 
 use super::health::{EAGER, copy_disk, listed};
@@ -109,7 +109,7 @@ fn waits_for_unfinished_file(reason: &serde_json::Value) -> bool {
     reason["kind"] == "draining_disk" && names_file
 }
 
-fn new_slot(folder: &Path, number: usize, rng: &mut impl Rng) -> Slot {
+fn new_slot(folder: &Path, number: usize, rng: &mut impl RngExt) -> Slot {
     let mib = *[256, 256, 512].choose(rng).unwrap();
     let drive = LoopDrive::mount(FileSystem::Ext4, &folder.join(number.to_string()), mib * MIB);
     drive.make_directory("disk");
@@ -144,7 +144,7 @@ fn reported_health_is_accurate_after_every_hardware_event() {
 }
 
 impl Site {
-    fn apply(&mut self, event: Event, index: usize, rng: &mut impl Rng) {
+    fn apply(&mut self, event: Event, index: usize, rng: &mut impl RngExt) {
         // Only damage a working drive, and only while all files can survive its loss.
         let may_damage = self.slots[index].takes_blocks() && self.spare() > 0;
         let is_needed = self.slots.iter().filter(|slot| slot.cover.is_none()).count() == 1;
@@ -216,7 +216,7 @@ impl Site {
         self.start(None);
     }
 
-    fn corrupt(&mut self, index: usize, rng: &mut impl Rng) {
+    fn corrupt(&mut self, index: usize, rng: &mut impl RngExt) {
         let disk = self.slots[index].disk();
         // The janitor must not erase or move the block meanwhile.
         self.up.take().unwrap().stop();
@@ -229,7 +229,7 @@ impl Site {
         self.ctl.run(["df", "--json"]).code(0).json()["can_store"][field].as_u64().unwrap()
     }
 
-    fn add(&mut self, rng: &mut impl Rng) {
+    fn add(&mut self, rng: &mut impl RngExt) {
         let before = self.can_store("capacity_bytes");
         let is_whole = self.intended().all(Slot::takes_blocks);
         self.slots.push(new_slot(&self.folder, self.slots.len(), rng));
@@ -295,7 +295,7 @@ impl Site {
 
     /// Compares the cluster's reports with its actual state. The reports are read first, because the janitor
     /// can only improve the actual state in the meantime.
-    fn check(&mut self, rng: &mut impl Rng) {
+    fn check(&mut self, rng: &mut impl RngExt) {
         let (status, claimed) = until("the counts", TOO_LONG, || {
             let status = self.ctl.run(["status", "--check", "--json"]).json();
             let is_starting = status["reasons"].to_string().contains("checking_shards");

@@ -14,7 +14,7 @@ use std::time::Duration;
 use eggs_tests::{
     Daemons, MountedDirectory, Process, TOO_LONG, Up, assert_same_tree, bytes, rng, rounds, scratch, until,
 };
-use rand::Rng;
+use rand::RngExt;
 use rustix::process::{Pid, Signal, kill_process_group};
 
 use super::two_mounts;
@@ -115,7 +115,7 @@ impl Writer {
 }
 
 /// Waits until each writer has copied something, and then for a random time.
-fn let_work(writers: &[Writer], random: &mut impl Rng) {
+fn let_work(writers: &[Writer], random: &mut impl RngExt) {
     for writer in writers {
         writer.process.wait_for("a copy", TOO_LONG, |line| line.parse::<usize>().ok());
     }

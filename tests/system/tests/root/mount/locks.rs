@@ -10,7 +10,7 @@ use eggs_tests::{
     Cut, Hosts, HostsConfig, MountedDirectory, Network, Process, TOO_LONG, Up, checkout, rng, rounds, run,
     scratch, until,
 };
-use rand::Rng as _;
+use rand::RngExt as _;
 use rustix::process::Signal;
 
 /// Mount options with which no lock expires while a test runs.

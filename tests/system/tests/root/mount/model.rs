@@ -10,7 +10,7 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, sym
 use std::path::{Path, PathBuf};
 
 use eggs_tests::{MountedDirectory, Up, bytes, rng, rounds, scratch, shrink};
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom as _;
 use rustix::fs::RenameFlags;
 
@@ -43,7 +43,7 @@ enum Call {
 /// The index of a mount, and the call to make in it.
 type Step = (usize, Call);
 
-fn path(random: &mut impl Rng) -> PathBuf {
+fn path(random: &mut impl RngExt) -> PathBuf {
     (0..random.random_range(1..=3)).map(|_| NAMES[random.random_range(0..NAMES.len())]).collect()
 }
 
@@ -57,7 +57,7 @@ fn paths() -> Vec<PathBuf> {
 }
 
 impl Call {
-    fn random(random: &mut impl Rng) -> Call {
+    fn random(random: &mut impl RngExt) -> Call {
         let path = path(random);
         let size = random.random_range(0..FILE_BYTES_MAX);
         match random.random_range(0..24) {

@@ -9,7 +9,7 @@ use std::process::Command;
 use eggs_tests::{
     MountedDirectory, SlowDisk, TOO_LONG, Up, checkout, rng, rounds, run, runtime, scratch, until_upgraded,
 };
-use rand::Rng as _;
+use rand::RngExt as _;
 
 /// File that lists the pjdfstest cases that fail in a mount but not on ext4, each with the reason.
 const DIFFERENCES: &str = "tests/system/tests/root/mount/differences.txt";

@@ -8,7 +8,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use eggs_client::{Client, CreateOptions, Replace};
 use eggs_tests::{Ctl, FileSystem, LoopDrive, Up, rng, rounds, runtime, scratch};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::seq::{IndexedRandom as _, IteratorRandom as _};
 use rand_chacha::ChaCha8Rng;
 

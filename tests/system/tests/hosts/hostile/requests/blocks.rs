@@ -2,7 +2,7 @@
 
 use eggs_proto::pb;
 use prost::Message;
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::Requests;
 

@@ -1,7 +1,7 @@
 //! Requests to the coordinator.
 
 use eggs_proto::pb::{self, crossdir_request};
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::Requests;
 

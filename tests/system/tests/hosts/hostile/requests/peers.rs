@@ -3,7 +3,7 @@
 use eggs_proto::limits::PROTOCOL_VERSION;
 use eggs_proto::pb;
 use prost::Message as _;
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::Requests;
 

@@ -1,7 +1,7 @@
 //! Requests to the registry.
 
 use eggs_proto::pb::{self, registry_request};
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::Requests;
 

@@ -2,7 +2,7 @@
 
 use eggs_proto::pb::write_op::Op as WriteOp;
 use eggs_proto::pb::{self, new_span, shard_request};
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::Requests;
 
