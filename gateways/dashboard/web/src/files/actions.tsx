@@ -1,7 +1,7 @@
 // What can be done with one name or several: download, share, rename, move and delete.
 
 import type { ComponentChildren } from "preact";
-import { useEffect, useRef, useState } from "preact/hooks";
+import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { ShareDialog } from "../access/links";
 import { Failure, failure, get, send, url } from "../api/request";
 import type { Entry, Instant } from "../api/types";
@@ -66,7 +66,8 @@ async function download({ targets, at, isAll }: Wish, first: Target) {
 function useWork(targets: Target[], atOnce: number) {
   const [left, setLeft] = useState(targets);
   const isOpen = useRef(true);
-  useEffect(
+  // The cleanup of a layout effect runs as the dialog closes. That of `useEffect` would wait for the next paint.
+  useLayoutEffect(
     () => () => {
       isOpen.current = false;
     },

@@ -32,7 +32,7 @@ async function textAt(address: string): Promise<string | null> {
 
 function Text({ address, size }: { address: string; size: number }) {
   // It is read once: after a change, this address may be that of another version.
-  const read = useRef<Promise<string | null>>();
+  const read = useRef<Promise<string | null>>(undefined);
   const load = () => {
     read.current = read.current?.catch(() => textAt(address)) ?? textAt(address);
     return read.current;

@@ -19,6 +19,7 @@ import { Head, type Selection, useSelection } from "./selection";
 
 /** As in listing.css. */
 const ROW_HEIGHT = 44;
+const heightOf = (rows: number) => `${rows * ROW_HEIGHT}px`;
 /** Enough for the highest list, and for the keyboard to find a next row. */
 const ROWS_DRAWN = 44;
 const ROWS_ABOVE = 10;
@@ -188,7 +189,7 @@ function Rows({ first, children, ...props }: Props & { first: Page }) {
     <>
       <Head page={first} selection={selection} onAll={() => setWantsAll(true)} here={props.here} />
       <div class="rows" ref={list} onScroll={(event) => setTop(Math.floor(event.currentTarget.scrollTop / ROW_HEIGHT))}>
-        <ul aria-label="Names" style={{ height: Math.max(entries.length, rowsMin) * ROW_HEIGHT, paddingTop: start * ROW_HEIGHT }}>
+        <ul aria-label="Names" style={{ height: heightOf(Math.max(entries.length, rowsMin)), paddingTop: heightOf(start) }}>
           {entries.slice(start, start + ROWS_DRAWN).map((entry, i) => (
             <Row key={entry.path} entry={entry} index={start + i} size={sizeOf(entry)} total={total} selection={selection} {...props} />
           ))}

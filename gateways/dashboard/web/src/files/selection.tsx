@@ -23,7 +23,7 @@ const ICONS: [Verb, IconName][] = [
 /** Only names that are in `entries` count as selected, so nothing is acted on that the list has dropped. */
 export function useSelection(entries: Entry[], query: Query, isWhole: boolean, act: Act) {
   const [paths, setPaths] = useState<ReadonlySet<string>>(new Set());
-  const anchor = useRef<string>();
+  const anchor = useRef<string>(undefined);
   const can = useCan();
   const living = entries.filter((entry) => !entry.deleted);
   const chosen = living.filter((entry) => paths.has(entry.path));

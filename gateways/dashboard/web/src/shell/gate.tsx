@@ -36,7 +36,7 @@ export function Gate() {
   const [token, setToken] = useState(takeToken);
   const [hasEnded, setEnded] = useState(false);
   const [wasRefused, setRefused] = useState(false);
-  const spent = useRef<string>();
+  const spent = useRef<string>(undefined);
   const load = async () => {
     const isNew = token && spent.current !== token;
     spent.current = token;
@@ -64,7 +64,7 @@ export function Gate() {
   }, []);
 
   // A page on a wall is never closed, so it loads itself after an upgrade. It waits a minute, as hosts of two versions may answer in turn.
-  const version = useRef<string>();
+  const version = useRef<string>(undefined);
   version.current ??= session?.version;
   if (session && session.version !== version.current && performance.now() > MINUTE) location.reload();
 

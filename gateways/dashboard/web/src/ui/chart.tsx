@@ -79,7 +79,7 @@ export function Chart(props: Props) {
   const skipped = Math.max(0, Math.min(...firsts, (props.lines[0]?.[2].length ?? 0) - POINTS_MIN));
   const lines = props.lines.map(([name, colour, values]): Line => [name, colour, values.slice(skipped)]);
   const box = useRef<HTMLDivElement>(null);
-  const plot = useRef<uPlot>();
+  const plot = useRef<uPlot>(undefined);
   const [pointed, setPointed] = useState<number | null>(null);
   const [theme] = useTheme();
   const times = (lines[0]?.[2] ?? []).map((_, i) => toMs(time.start) + (skipped + i) * time.step_seconds * SECOND);

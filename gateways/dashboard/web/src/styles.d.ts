@@ -1,0 +1,2 @@
+// Lets modules import style sheets, which esbuild gathers into app.css.
+declare module "*.css";
