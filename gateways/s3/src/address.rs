@@ -3,11 +3,13 @@
 
 use std::sync::Arc;
 
-use eggs_s3_core::host;
+use eggs_s3_core::{host, key};
 use http::request::Parts;
 use http::{HeaderMap, Uri};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use s3s::host::{S3Host, VirtualHost};
+use s3s::path::{self, ParseS3PathError};
+use s3s::validation::NameValidation;
 use s3s::{S3Result, s3_error};
 
 use crate::error::InS3 as _;
@@ -31,6 +33,16 @@ impl S3Host for Domains {
     }
 }
 
+/// A lenient bucket name validator, because mounts create directories whose names S3 would not allow for a
+/// new bucket.
+pub struct BucketNameValidator;
+
+impl NameValidation for BucketNameValidator {
+    fn validate_bucket_name(&self, name: &str) -> bool {
+        key::is_bucket(key::bucket(name).0)
+    }
+}
+
 /// The target of a request, attached to every request as an extension.
 #[derive(Debug, Clone)]
 pub struct BucketAddress {
@@ -51,6 +63,19 @@ impl BucketAddress {
         }
         let (bucket, key) = path.split_once('/').unwrap_or((path, ""));
         Ok(BucketAddress { bucket: bucket.to_owned(), has_key: !key.is_empty(), is_in_host: false, has_tls })
+    }
+
+    /// Checks the bucket's name and the key's length as they were sent. `s3s` skips these checks in the pass
+    /// that verifies the signature.
+    pub fn check_path(&self, uri: &Uri) -> S3Result<()> {
+        let decoded = percent_decode_str(uri.path()).decode_utf8().map_err(|_| s3_error!(InvalidURI))?;
+        let bucket = self.is_in_host.then_some(self.bucket.as_str());
+        match path::parse_virtual_hosted_style_with_validation(bucket, &decoded, &BucketNameValidator) {
+            Ok(_) => Ok(()),
+            Err(ParseS3PathError::InvalidPath) => Err(s3_error!(InvalidURI)),
+            Err(ParseS3PathError::InvalidBucketName) => Err(s3_error!(InvalidBucketName)),
+            Err(ParseS3PathError::KeyTooLong) => Err(s3_error!(KeyTooLongError)),
+        }
     }
 
     /// Puts a bucket that the host names into the path. The signature must be verified already.

@@ -1,19 +1,32 @@
 //! Converts errors from the cluster and the core into S3 errors.
 
 use eggs_client::{ClientError, Refusal};
+use eggs_s3_core::key;
 use eggs_transfer::Error as TransferError;
 use http::StatusCode;
-use s3s::{S3Error, S3ErrorCode, StdError, s3_error};
+use s3s::stream::aws_chunked_stream::AwsChunkedStreamError;
+use s3s::stream::upload_stream::UploadStreamError;
+use s3s::{HttpError, S3Error, S3ErrorCode, StdError, s3_error};
 
 pub const QUOTA_EXCEEDED: &str = "QuotaExceeded";
 
-/// An error with a code that `s3s` may not know.
-pub fn with_code(code: &str, message: String) -> S3Error {
+/// An error with a code that `s3s` may not know. Control characters in the message are replaced, because
+/// `s3s` refuses to write them into XML.
+pub fn with_code(code: &str, mut message: String) -> S3Error {
+    if !key::fits_xml(&message) {
+        message = message.replace(char::is_control, "\u{fffd}");
+    }
     let code = S3ErrorCode::from_bytes(code.as_bytes()).unwrap_or(S3ErrorCode::InternalError);
     let status = code.status_code().unwrap_or(StatusCode::BAD_REQUEST);
     let mut error = S3Error::with_message(code, message);
     error.set_status_code(status);
     error
+}
+
+/// Converts the failure of `s3s` to write an error response. That happens if the error's message quotes a
+/// control character from the request.
+pub fn unwritable(_: HttpError) -> S3Error {
+    s3_error!(InvalidArgument, "the request has an invalid value with a control character")
 }
 
 pub fn refused(refusal: eggs_s3_core::Refusal) -> S3Error {
@@ -68,18 +81,14 @@ pub fn failed(error: ClientError) -> S3Error {
     with_code(code, reason.clone())
 }
 
-/// Converts a body error into an S3 error by inspecting its text, because `s3s` keeps these error types
-/// private.
+/// Converts a body error into an S3 error.
 pub fn damaged(error: StdError) -> S3Error {
-    match error.to_string() {
-        text if text.contains("Sha256Mismatch") => with_code(
-            "XAmzContentSHA256Mismatch",
-            "the body does not match its x-amz-content-sha256".to_owned(),
-        ),
-        text if text.contains("SignatureMismatch") => {
-            s3_error!(SignatureDoesNotMatch, "a chunk has a wrong signature")
-        }
-        _ => s3_error!(IncompleteBody, "the body is truncated, or not valid aws-chunked encoding"),
+    if let Some(UploadStreamError::Sha256Mismatch) = error.downcast_ref() {
+        with_code("XAmzContentSHA256Mismatch", "the body does not match its x-amz-content-sha256".to_owned())
+    } else if let Some(AwsChunkedStreamError::SignatureMismatch) = error.downcast_ref() {
+        s3_error!(SignatureDoesNotMatch, "a chunk has a wrong signature")
+    } else {
+        s3_error!(IncompleteBody, "the body is truncated, or not valid aws-chunked encoding")
     }
 }
 

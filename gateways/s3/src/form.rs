@@ -137,7 +137,8 @@ fn headers(form: &PostForm) -> S3Result<HeaderMap> {
     given.extend(tags.as_deref().map(|tags| ("x-amz-tagging", tags)));
     let mut headers = HeaderMap::new();
     for (field, value) in given {
-        let (Ok(name), Ok(value)) = (HeaderName::try_from(field), HeaderValue::try_from(value)) else {
+        let (Ok(name), Ok(value)) = (HeaderName::try_from(field), HeaderValue::from_bytes(value.as_bytes()))
+        else {
             return Err(with_code(
                 "InvalidArgument",
                 format!("the field {field:?} cannot be used as a header"),
@@ -244,7 +245,7 @@ impl Receipt {
             }
         };
         *response.status_mut() = status;
-        if let Ok(location) = HeaderValue::try_from(location) {
+        if let Ok(location) = HeaderValue::from_bytes(location.as_bytes()) {
             response.headers_mut().insert(LOCATION, location);
         }
         response

@@ -9,29 +9,28 @@ use std::time::Instant;
 use eggs_s3_core::chunks::Chunks;
 use eggs_s3_core::guard::{self, Head, Operation, Signing};
 use eggs_s3_core::list::order::VersionListOrder;
-use eggs_s3_core::{key, minio};
+use eggs_s3_core::minio;
 use eggs_transfer::HttpTransferBudget;
-use http::header::{CONNECTION, CONTENT_RANGE, CONTENT_TYPE};
+use http::header::{AUTHORIZATION, CONNECTION, CONTENT_RANGE, CONTENT_TYPE};
 use http::request::Parts;
 use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use http_body::Body as _;
 use hyper::body::Incoming;
 use s3s::service::{S3Service, S3ServiceBuilder};
-use s3s::validation::NameValidation;
 use s3s::{Body, S3Error, S3Result, s3_error};
 
 use crate::access::{GatewayAccessCheck, permitted};
-use crate::address::{BucketAddress, Domains};
+use crate::address::{BucketAddress, BucketNameValidator, Domains};
 use crate::args::Settings;
 use crate::body::Guarded;
 use crate::callers::Callers;
 use crate::cors::{self, Origins};
-use crate::error::{InS3 as _, with_code};
+use crate::error::{InS3 as _, unwritable, with_code};
 use crate::exchange::RequestExchange;
 use crate::operations::{FIRST_REGION, Operations, Query, WAIT_MAX};
-use crate::signature::{SignatureVerification, Signer, Verifier};
+use crate::signature::{DeferredHeaders, SignatureVerification, Signer, Verifier};
 use crate::sums::{Claims, Hasher, as_text, text};
-use crate::{form, rewrite};
+use crate::{config, form, rewrite};
 
 /// A placeholder for an operation with an XML body, whose name is not known until the body has been read.
 const ANY_CHANGE: Operation = Operation { name: "change anything", changes: true };
@@ -63,8 +62,9 @@ impl S3RequestHandler {
             anonymous_lists: !settings.anonymous_no_list,
         });
         builder.set_validation(BucketNameValidator);
+        builder.set_config(config::of_s3s());
         S3RequestHandler {
-            verifier: Verifier::new(callers.clone(), domains.clone(), BucketNameValidator),
+            verifier: Verifier::new(callers.clone(), domains.clone()),
             service: builder.build(),
             budget,
             callers,
@@ -139,6 +139,7 @@ impl S3RequestHandler {
         request: Request<Body>,
         address: &BucketAddress,
     ) -> S3Result<Response<Body>> {
+        address.check_path(request.uri())?;
         let (mut parts, mut body) = match self.verifier.verify(request).await? {
             SignatureVerification::Verified(request) => request.into_parts(),
             SignatureVerification::Refused(response) => return Ok(response),
@@ -159,7 +160,7 @@ impl S3RequestHandler {
     /// Runs a request whose signer is known, and whose path has its bucket.
     async fn run(&self, mut parts: Parts, body: Body) -> S3Result<Response<Body>> {
         rewrite::head(&mut parts)?;
-        self.service.call(Request::from_parts(parts, body)).await.map_err(|_| s3_error!(InternalError))
+        self.service.call(Request::from_parts(parts, body)).await.map_err(unwritable)
     }
 
     pub async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Response<Body> {
@@ -199,9 +200,6 @@ fn fix_response(response: &mut Response<Body>, exchange: &RequestExchange, id: u
         let region = exchange.region.get().map(|name| format!("<Region>{name}</Region>")).unwrap_or_default();
         *response.body_mut() =
             [error, format!("{region}<RequestId>{id}</RequestId></Error>").as_bytes()].concat().into();
-    } else if exchange.operation.get() == Some(&"GetObjectAttributes") {
-        let xml = String::from_utf8_lossy(&xml).replace("<ETag>\"", "<ETag>").replace("\"</ETag>", "</ETag>");
-        *response.body_mut() = xml.into();
     } else if let Some(order) = response.extensions_mut().remove::<VersionListOrder>() {
         *response.body_mut() = order.apply(&String::from_utf8_lossy(&xml)).into();
     }
@@ -232,13 +230,21 @@ fn guard(mut parts: Parts, mut body: Guarded, exchange: &RequestExchange) -> S3R
         let _ = exchange.region.set(FIRST_REGION);
         return Err(refusal).s3();
     }
-    for (name, value) in
-        head.headers_in_url().map(|(name, value)| (name, value.to_owned())).collect::<Vec<_>>()
-    {
-        let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(value)) else {
+    let authorization = head.sorted_authorization();
+    let in_url = head.headers_in_url().map(|(name, value)| (head.signs(&name), name, value.to_owned()));
+    let mut to_defer = Vec::new();
+    for (is_signed, name, value) in in_url.collect::<Vec<_>>() {
+        let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::from_bytes(value.as_bytes()))
+        else {
             return Err(s3_error!(InvalidArgument, "an x-amz-* parameter cannot be used as a header"));
         };
+        if !is_signed && !parts.headers.contains_key(&name) {
+            to_defer.push(name.clone());
+        }
         parts.headers.entry(name).or_insert(value);
+    }
+    if let Some(sorted) = authorization.and_then(|sorted| HeaderValue::try_from(sorted).ok()) {
+        parts.headers.insert(AUTHORIZATION, sorted);
     }
     let length = text(&parts.headers, "x-amz-decoded-content-length").and_then(|length| length.parse().ok());
     body.chunks = match signing {
@@ -247,16 +253,9 @@ fn guard(mut parts: Parts, mut body: Guarded, exchange: &RequestExchange) -> S3R
     };
     let claims = Claims::unverified(&parts, &query, signing)?;
     body.sums = claims.into_iter().map(|claims| (Hasher::new(claims.algorithm), claims)).collect();
+    let deferred =
+        to_defer.into_iter().filter_map(|name| parts.headers.remove(&name).map(|value| (name, value)));
+    parts.extensions.insert(DeferredHeaders(deferred.collect()));
     parts.extensions.insert(query);
     Ok(Request::from_parts(parts, Body::http_body_unsync(body)))
-}
-
-/// A lenient bucket name validator, because mounts create directories whose names S3 would not allow for a
-/// new bucket.
-struct BucketNameValidator;
-
-impl NameValidation for BucketNameValidator {
-    fn validate_bucket_name(&self, name: &str) -> bool {
-        key::is_bucket(key::bucket(name).0)
-    }
 }

@@ -39,6 +39,7 @@ pub mod args;
 mod body;
 mod bucket;
 mod callers;
+mod config;
 mod cors;
 mod error;
 mod exchange;

@@ -153,7 +153,8 @@ impl OperationContext {
     /// Sets a response header. A value that is not valid in a header is omitted. Only a program other than
     /// this gateway can have stored such a value.
     fn set_header(&mut self, name: &'static str, value: &str) {
-        if let Ok(value) = HeaderValue::from_str(value) {
+        // Convert from bytes, because a conversion from text allows only ASCII.
+        if let Ok(value) = HeaderValue::from_bytes(value.as_bytes()) {
             self.response_headers.insert(HeaderName::from_static(name), value);
         }
     }

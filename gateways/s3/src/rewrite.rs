@@ -54,6 +54,17 @@ pub fn head(request: &mut Parts) -> S3Result<()> {
             hidden.headers.insert(name, value);
         }
     }
+    if request.method == Method::PUT && request.headers.contains_key(COPY_SOURCE) {
+        // The parser rejects a list of ETags. Leave a substitute, so that the guard still sees the condition.
+        for name in [header::IF_MATCH, header::IF_NONE_MATCH] {
+            if request.headers.get_all(&name).iter().all(|value| !value.is_empty())
+                && let Some(value) = request.headers.get(&name).cloned()
+            {
+                request.headers.insert(&name, HeaderValue::from_static("*"));
+                hidden.headers.insert(name, value);
+            }
+        }
+    }
     if let Some((bucket, stand_in)) = odd_source(&request.headers) {
         request.headers.insert(COPY_SOURCE, stand_in);
         hidden.source_bucket = Some(bucket);
@@ -87,14 +98,17 @@ fn odd_source(headers: &HeaderMap) -> Option<(Box<str>, HeaderValue)> {
     if !key::is_bucket(key::bucket(bucket).0) || s3s::path::check_bucket_name(bucket) {
         return None;
     }
-    Some((bucket.into(), format!("source/{rest}").parse().ok()?))
+    Some((bucket.into(), HeaderValue::from_bytes(format!("source/{rest}").as_bytes()).ok()?))
 }
 
 fn hide_parameters(uri: &mut Uri) -> S3Result<()> {
     let Some(query) = uri.query() else { return Ok(()) };
-    let is_shown = |pair: &&str| {
-        form_urlencoded::parse(pair.as_bytes()).all(|(name, _)| !HIDDEN_PARAMETERS.contains(&&*name))
+    // The parser rejects a `response-*` override that is not ASCII, such as a file name in UTF-8.
+    let is_hidden = |name: &str, value: &str| {
+        HIDDEN_PARAMETERS.contains(&name) || name.starts_with("response-") && !value.is_ascii()
     };
+    let is_shown =
+        |pair: &&str| form_urlencoded::parse(pair.as_bytes()).all(|(name, value)| !is_hidden(&name, &value));
     let shown = query.split('&').filter(is_shown).collect::<Vec<_>>().join("&");
     *uri = Uri::try_from(format!("{}?{shown}", uri.path())).map_err(|_| s3_error!(InvalidURI))?;
     Ok(())

@@ -99,7 +99,8 @@ impl Gateway {
         let stop = CancellationToken::new();
         let stopped = stop.clone();
         let installed = CancellationToken::new();
-        let installing = Some(installed.clone().drop_guard()).filter(|_| self.has_root_key());
+        // Without a root key the guard is dropped here, which cancels `installed` immediately.
+        let installing = self.has_root_key().then_some(installed.clone().drop_guard());
         let task = tokio::spawn(async move {
             match stopped.run_until_cancelled(join(cluster)).await {
                 Some(Ok(client)) => {

@@ -8,11 +8,12 @@ use http::header::AUTHORIZATION;
 use http::{Extensions, HeaderMap, Method, Request, Response, Uri};
 use s3s::route::S3Route;
 use s3s::service::{S3Service, S3ServiceBuilder};
-use s3s::validation::NameValidation;
-use s3s::{Body, S3, S3Request, S3Response, S3Result, s3_error};
+use s3s::{Body, S3, S3Request, S3Response, S3Result};
 
 use crate::address::Domains;
 use crate::callers::{ANONYMOUS, Callers};
+use crate::config;
+use crate::error::unwritable;
 
 /// The access key that has signed a request.
 #[derive(Debug, Clone)]
@@ -29,6 +30,11 @@ impl Signer {
     }
 }
 
+/// A request extension with the headers that came as `x-amz-*` parameters. They are added once the signature
+/// is verified, because `s3s` would refuse them as unsigned although the signature covers the parameters.
+#[derive(Debug, Clone, Default)]
+pub struct DeferredHeaders(pub HeaderMap);
+
 pub enum SignatureVerification {
     /// The verified request. Its extensions hold the [`Signer`] and any trailers. Its body is decoded, and
     /// fails if it does not match the signature.
@@ -39,11 +45,11 @@ pub enum SignatureVerification {
 pub struct Verifier(S3Service);
 
 impl Verifier {
-    pub fn new(callers: Callers, domains: Domains, names: impl NameValidation) -> Verifier {
+    pub fn new(callers: Callers, domains: Domains) -> Verifier {
         let mut builder = S3ServiceBuilder::new(RequestEchoRoute(callers.clone()));
         builder.set_auth(callers.clone());
         builder.set_host(domains);
-        builder.set_validation(names);
+        builder.set_config(config::of_s3s());
         builder.set_route(RequestEchoRoute(callers));
         Verifier(builder.build())
     }
@@ -51,7 +57,7 @@ impl Verifier {
     pub async fn verify(&self, request: Request<Body>) -> S3Result<SignatureVerification> {
         let method = request.method().clone();
         let uri = request.uri().clone();
-        let response = self.0.call(request).await.map_err(|_| s3_error!(InternalError))?;
+        let response = self.0.call(request).await.map_err(unwritable)?;
         if response.extensions().get::<Signer>().is_none() {
             return Ok(SignatureVerification::Refused(response));
         }
@@ -88,6 +94,7 @@ impl S3Route for RequestEchoRoute {
         let mut echo = S3Response::with_headers(request.input, request.headers);
         echo.headers.remove(AUTHORIZATION);
         echo.extensions = request.extensions;
+        echo.headers.extend(echo.extensions.remove::<DeferredHeaders>().unwrap_or_default().0);
         echo.extensions.insert(signer);
         if let Some(trailers) = request.trailing_headers {
             echo.extensions.insert(trailers);

@@ -19,7 +19,7 @@ pub fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     std::str::from_utf8(headers.get(name)?.as_bytes()).ok()
 }
 
-/// Returns all headers as text, and rejects non-text headers, which `s3s` would leave out of the signature.
+/// Returns all headers as text, and rejects non-text headers, which `s3s` would treat as missing.
 pub fn as_text(headers: &HeaderMap) -> S3Result<Vec<(&str, &str)>> {
     let all = headers.iter().map(|(name, value)| Ok((name.as_str(), std::str::from_utf8(value.as_bytes())?)));
     all.collect::<Result<_, std::str::Utf8Error>>()
@@ -125,6 +125,7 @@ impl Hasher {
             crc64nvme: is(Algorithm::Crc64nvme).then(Default::default),
             sha1: is(Algorithm::Sha1).then(Default::default),
             sha256: is(Algorithm::Sha256).then(Default::default),
+            ..ChecksumHasher::default()
         };
         Hasher { md5: Md5::new(), algorithm, other }
     }

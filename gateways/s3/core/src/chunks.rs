@@ -1,8 +1,8 @@
-//! Rewrites an `aws-chunked` body before it reaches `s3s`, which buffers each chunk in memory regardless of
-//! its size (S3-5).
+//! Rewrites an `aws-chunked` body before it reaches `s3s`, which buffers every chunk that has a signature,
+//! even in an unsigned body (S3-5).
 //!
-//! SDKs send a whole body as one unsigned chunk, so unsigned chunks are split as they arrive. A signed chunk
-//! cannot be split, so its size is limited.
+//! SDKs send a whole body as one unsigned chunk, so unsigned chunks are split as they arrive, and lose any
+//! signature. A signed chunk cannot be split, so its size is limited to the memory that is reserved for it.
 
 use std::collections::VecDeque;
 
@@ -124,7 +124,7 @@ impl Chunks {
         Ok(())
     }
 
-    /// Checks that the body may end here. `s3s` would accept a body that is truncated between two chunks.
+    /// Checks that the body may end here. `s3s` would accept a body that lacks its last, empty chunk.
     pub fn end(&self) -> Result<()> {
         match self.state {
             ChunkParserState::Trailers => Ok(()),

@@ -1,8 +1,7 @@
 //! Interprets the fields of uploads by HTML form.
 //!
-//! Forms are never passed to `s3s` 0.14.1. It would buffer the file in memory, expire a SigV4 form after 15
-//! minutes regardless of its policy, apply a policy without a bucket to all buckets, and ignore `acl`,
-//! `tagging` and `${filename}`.
+//! Forms are never passed to `s3s` 0.17. It would buffer a file of unknown length in memory, expire a SigV4
+//! form after 15 minutes regardless of its policy, and apply a policy without a bucket to all buckets.
 
 mod multipart;
 mod policy;

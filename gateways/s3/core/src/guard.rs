@@ -1,5 +1,5 @@
-//! Decides which requests the gateway accepts. `s3s` 0.14.1 would obey unsigned headers (S3-1), and ignore
-//! everything that it does not know.
+//! Decides which requests the gateway accepts. `s3s` 0.17 would accept a signature that omits the host
+//! (S3-1), and ignore everything that it does not know.
 //!
 //! A header or parameter that an operation does not support is ignored, as in S3, unless it asks for a
 //! guarantee or selects another operation.
@@ -11,7 +11,7 @@ use crate::refusal::{Result, refuse};
 /// Maximum lifetime of a presigned URL, as in S3.
 const EXPIRES_S_MAX: u64 = 7 * 24 * 3600;
 /// Headers that may be unsigned, because they can only restrict a request or have no effect.
-const MAY_BE_UNSIGNED: [&str; 2] = ["x-amz-content-sha256", "x-amz-user-agent"];
+pub const MAY_BE_UNSIGNED: [&str; 2] = ["x-amz-content-sha256", "x-amz-user-agent"];
 /// The parameters of a presigned URL, in lower case.
 const PRESIGNING: &str = "x-amz-algorithm x-amz-credential x-amz-date x-amz-expires x-amz-signedheaders x-amz-signature x-amz-content-sha256";
 
@@ -219,8 +219,7 @@ impl<'a> Head<'a> {
     /// signature.
     pub fn signing(&self) -> Result<Signing> {
         let authorization = self.header("authorization")?;
-        // `s3s` does not check the date of a SigV2 header signature, so such a request could be replayed
-        // forever.
+        // SigV2 leaves most parameters unsigned. `s3s` has one switch for SigV2 in URLs and in headers.
         if authorization.is_some_and(|value| !value.starts_with("AWS4-HMAC-SHA256 ")) {
             refuse!(InvalidRequest, "only AWS4-HMAC-SHA256 is supported; set signature_version = s3v4");
         }
@@ -267,6 +266,26 @@ impl<'a> Head<'a> {
             refuse!(AccessDenied, "the header {name} is not signed");
         }
         Ok(signing)
+    }
+
+    /// Whether the signature covers this `x-amz-*` header as a header, and not only as a parameter.
+    pub fn signs(&self, header: &str) -> bool {
+        let signed = match self.header("authorization") {
+            Ok(Some(authorization)) => signed_in_header(authorization),
+            _ => self.signed_in_url(),
+        };
+        self.is_v2_url() || signed.is_ok_and(|signed| signed.split(';').any(|name| name == header))
+    }
+
+    /// Returns the `Authorization` header with its list of signed headers sorted, or `None` if that would
+    /// change nothing. A signature covers the headers in sorted order, but `s3s` uses the order of the list.
+    pub fn sorted_authorization(&self) -> Option<String> {
+        let authorization = self.header("authorization").ok()??;
+        let signed = signed_in_header(authorization).ok().filter(|signed| !signed.split(';').is_sorted())?;
+        let mut names = signed.split(';').collect::<Vec<_>>();
+        names.sort_unstable();
+        let sorted = format!("SignedHeaders={}", names.join(";"));
+        Some(authorization.replace(&format!("SignedHeaders={signed}"), &sorted))
     }
 
     fn is_v2_url(&self) -> bool {
@@ -326,6 +345,10 @@ impl<'a> Head<'a> {
         let Some(&(name, changes, takes)) = OPERATIONS.iter().find(|(known, ..)| *known == name) else {
             refuse!(NotImplemented, "{name} is not supported{}", alternative_hint(name));
         };
+        // `s3s` takes MinIO's request for a stream of events, as in `mc watch`, for a listing.
+        if name == "ListObjects" && self.parameter("events").is_some() {
+            refuse!(NotImplemented, "ListenBucketNotification is not supported");
+        }
         let operation = Operation { name, changes };
         // SigV2 leaves these parameters unsigned, so a URL for listing one prefix could list the whole
         // bucket, and a URL for an upload could lock the object.
@@ -340,10 +363,6 @@ impl<'a> Head<'a> {
             [CHECKSUMS, DEFAULTS].iter().chain(takes).any(|list| lists(list, what, value))
         };
         for (header, value) in self.headers {
-            // Reject the word `=?=` in metadata, because `s3s` would panic when it decodes that word.
-            if header.starts_with("x-amz-meta-") && value.split_whitespace().any(|word| word == "=?=") {
-                refuse!(InvalidArgument, "the header {header} is not valid RFC 2047 encoding");
-            }
             let is_promise = lists(GUARANTEE_HEADERS, header, value)
                 || changes && lists(WRITE_GUARANTEE_HEADERS, header, value);
             if is_promise && value.is_empty() && !header.starts_with("x-amz-") {
@@ -481,6 +500,7 @@ mod tests {
             ("DeleteObject", ("if-modified-since", "0"), "v=3", true),
             ("GetObject", ("x-amz-acl", "public-read"), "v=3&1234=", true),
             ("ListObjectsV2", ("x-amz-unknown", "a"), "metadata=true", true),
+            ("ListObjects", ("host", "a"), "events=s3:ObjectCreated:*", false),
             ("ListObjectsV2", ("host", "a"), "Signature=s", false),
             ("CreateMultipartUpload", ("x-amz-metadata-directive", "REPLACE"), "uploads=", true),
             ("CopyObject", ("x-amz-copy-source-range", "bytes=0-1"), "", false),

@@ -1,4 +1,4 @@
-//! Rewrites the XML that `s3s` 0.14.1 would misread. It skips CDATA, which turns one key into another, and
+//! Rewrites the XML that `s3s` 0.17 would misread. It skips CDATA, which turns one key into another, and
 //! refuses most references to characters beyond U+FFFF.
 
 use crate::refusal::{Result, refuse};

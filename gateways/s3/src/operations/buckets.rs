@@ -55,13 +55,13 @@ pub async fn list(call: &mut OperationContext, input: ListBucketsInput) -> S3Res
         // Always set the creation date, because programs rely on it. An ancestor of the caller's granted
         // directories may show no time.
         creation_date: Some(eggs_client::system_time(created_at).unwrap_or(UNIX_EPOCH).into()),
-        bucket_region: None,
+        ..Default::default()
     });
     Ok(ListBucketsOutput {
         buckets: Some(buckets.collect()),
         continuation_token,
         owner: call.owner(),
-        prefix: input.prefix,
+        prefix: input.prefix.map(|prefix| super::list::shown(&Default::default(), &prefix)),
     })
 }
 
@@ -111,7 +111,7 @@ async fn granted(call: &OperationContext) -> S3Result<BTreeMap<String, Time>> {
 pub async fn create(call: &mut OperationContext, input: CreateBucketInput) -> S3Result<CreateBucketOutput> {
     let bucket = call.bucket(&input.bucket).await?;
     let name = &input.bucket;
-    let made = CreateBucketOutput { location: Some(format!("/{name}")) };
+    let made = CreateBucketOutput { location: Some(format!("/{name}")), ..Default::default() };
     let is_valid = s3s::path::check_bucket_name(name) && !name.contains(".-") && !name.contains("-.");
     if !is_valid && bucket.reach(&[], false).await.is_err() {
         return Err(s3_error!(

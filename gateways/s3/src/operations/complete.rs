@@ -158,6 +158,9 @@ fn invalid(number: i32) -> S3Error {
 
 /// Returns the parts that the request lists.
 async fn chosen(upload: &OpenMultipartUpload, listed: &[CompletedPart]) -> S3Result<Vec<Object>> {
+    if listed.iter().any(has_unsupported_sum) {
+        return Err(s3_error!(MalformedXML, "a part has a checksum whose algorithm is not supported"));
+    }
     let numbers = listed.iter().map(|part| part.part_number.unwrap_or(0)).collect::<Vec<_>>();
     parts::check_order(&numbers).s3()?;
     let mut stored = upload.parts(0, parts::NUMBER_MAX as usize).await?;
@@ -180,6 +183,18 @@ async fn chosen(upload: &OpenMultipartUpload, listed: &[CompletedPart]) -> S3Res
         is_it.then_some(part).ok_or_else(|| invalid(number))
     };
     listed.iter().zip(numbers).map(choose).collect()
+}
+
+/// Whether a part is listed with a checksum that `s3s` parses, but that the gateway cannot verify.
+fn has_unsupported_sum(part: &CompletedPart) -> bool {
+    let values = [
+        &part.checksum_md5,
+        &part.checksum_sha512,
+        &part.checksum_xxhash3,
+        &part.checksum_xxhash64,
+        &part.checksum_xxhash128,
+    ];
+    values.into_iter().any(Option::is_some)
 }
 
 fn value_of(part: &Object, algorithm: Algorithm) -> Option<String> {

@@ -65,7 +65,7 @@ pub async fn many(call: &mut OperationContext, input: DeleteObjectsInput) -> S3R
     let mut errors = Vec::new();
     for (number, result) in all(&call.key.callers, &bucket, objects).await {
         let key = Some(list::shown(&Default::default(), &objects[number].key));
-        let version_id = objects[number].version_id.clone();
+        let version_id = objects[number].version_id.as_deref().map(|id| list::shown(&Default::default(), id));
         match result {
             Ok(_) if input.delete.quiet == Some(true) => {}
             Ok(DeletionOutcome::Marker(id)) => deleted.push(DeletedObject {

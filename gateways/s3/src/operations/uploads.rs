@@ -359,7 +359,7 @@ pub async fn list(
         prefix: Some(list::shown(&query, &query.prefix)),
         delimiter: list::delimiter(&query),
         key_marker: Some(list::shown(&query, &query.after)),
-        upload_id_marker: Some(after_id.unwrap_or_default()),
+        upload_id_marker: Some(list::shown(&Default::default(), &after_id.unwrap_or_default())),
         max_uploads: Some(query.items_max as i32),
         is_truncated: Some(is_truncated),
         next_key_marker,

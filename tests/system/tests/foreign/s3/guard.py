@@ -286,6 +286,10 @@ def test_what_s3_ignores_is_ignored(bucket):
     assert fetch("PUT", f"{target}?v=3", {**kept, **idle}, b"whole").status_code == 200
     stored = fetch("HEAD", target).headers
     assert {name: stored[name].encode("latin-1").decode() for name in kept} == kept
+    renamed = fetch("GET", f"{target}?response-content-disposition=%C3%A4").headers["Content-Disposition"]
+    assert renamed.encode("latin-1").decode() == "ä"
+    assert fetch("PUT", f"/{bucket.name}/other?x-amz-meta-a=%C3%A4").ok
+    assert bucket.head_object(Key="other")["Metadata"] == {"a": "=?UTF-8?B?w6Q=?="}
     for query, headers in [
         ("?v=3", {}),
         ("?1700000000=&id=7&prefix=a", {}),
@@ -301,6 +305,37 @@ def test_what_s3_ignores_is_ignored(bucket):
         assert fetch("HEAD", target + query, headers).status_code == 200, (query, headers)
     assert fetch("GET", target, {"If-None-Match": f"a, {stored['ETag']}"}).status_code == 304
     assert fetch("GET", target, {"If-Modified-Since": "Fri Jan  1 00:00:00 2100"}).status_code == 304
+
+
+def test_the_defaults_of_s3s_do_not_apply(bucket):
+    target = f"/{bucket.name}/old"
+    headers = dict(sign("PUT", target).headers)
+    assert answer(begin("PUT", target, headers)) == "MissingContentLength"
+    assert send("PUT", target, {**headers, "x-amz-user-agent": "unsigned"}, b"old") == 200
+    unsorted = re.sub("SignedHeaders=host;([^,]*)", r"SignedHeaders=\1;host", headers["Authorization"])
+    assert unsorted != headers["Authorization"]
+    assert send("PUT", target, {**headers, "Authorization": unsorted}, b"old") == 200
+    assert fetch("GET", f"{target}?x-id=GetObjectTagging").content == b"old"
+    assert send("POST", "/a%20b?delete", {}) == "InvalidBucketName"
+
+    etag = bucket.head_object(Key="old")["ETag"]
+    for etags, status in [('"a", b', 412), (f"{etag}, a", 200)]:
+        copy = {"x-amz-copy-source": target, "x-amz-metadata-directive": "REPLACE", "If-Match": etags}
+        assert fetch("PUT", target, copy).status_code == status
+
+    # XML cannot hold the control characters that these responses repeat.
+    listing = f"/{bucket.name}?max-keys=%01"
+    assert send("GET", listing, sign("GET", listing).headers) == "InvalidArgument"
+    assert fetch("GET", "/?prefix=%01").ok
+    assert fetch("GET", f"/{bucket.name}?upload-id-marker=%01&uploads=").ok
+    xml = b"<Delete><Object><Key>old</Key><VersionId>\x01</VersionId></Object></Delete>"
+    assert fetch("POST", f"/{bucket.name}?delete=", body=xml).ok
+
+    upload, parts = bucket.start_upload("whole", [b"part"])
+    target, etag = f"/{bucket.name}/whole?uploadId={upload['UploadId']}", parts["Parts"][0]["ETag"]
+    part = f"<Part><PartNumber>1</PartNumber><ETag>{etag}</ETag><ChecksumSHA512>AAAA</ChecksumSHA512></Part>"
+    xml = f"<CompleteMultipartUpload>{part}</CompleteMultipartUpload>".encode()
+    assert send("POST", target, sign("POST", target).headers, xml) == "MalformedXML"
 
 
 def test_every_header_of_a_change_in_s3_is_obeyed_or_refused(s3, bucket):
