@@ -36,10 +36,10 @@ pub fn old_programs(release: &str) -> PathBuf {
     folder
 }
 
-/// Returns `TARGET/PROFILE`, given that this program is `TARGET/PROFILE/deps/quick-0123456789abcdef`.
+/// Returns `TARGET/PROFILE`, given that this program is `TARGET/PROFILE/build/PACKAGE/HASH/out/NAME`.
 fn profile_folder() -> PathBuf {
     let test = std::env::current_exe().expect("path of this program");
-    test.parent().and_then(Path::parent).expect("tests are in TARGET/PROFILE/deps").to_owned()
+    test.ancestors().nth(5).expect("tests are below TARGET/PROFILE/build").to_owned()
 }
 
 /// Returns the root of the checkout. The path from the test runner takes precedence, because a target folder
