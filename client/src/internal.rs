@@ -27,6 +27,13 @@ pub struct MoveWithin {
     pub(crate) quotas: Vec<InodeId>,
 }
 
+impl Internal<'_> {
+    /// Returns whether this client has created a directory, and no other client has asked for it since.
+    pub fn is_own_directory(self, directory: InodeId) -> bool {
+        self.0.shared.is_own_directory(directory)
+    }
+}
+
 /// Calls that return a `Date`. The public calls [`Client::date`] and [`Client::lock_date`] return a `Time`,
 /// which could be mixed up with an instant of the cluster's clock, so EggsFS itself checks object locks with
 /// the call below.

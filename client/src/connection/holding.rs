@@ -262,6 +262,10 @@ impl ClientShared {
         }
     }
 
+    pub fn is_own_directory(&self, directory: InodeId) -> bool {
+        self.holding().is_some_and(|holding| holding.state.lock().holds.is_own_directory(directory))
+    }
+
     /// Serves a read from this client's delegations (holds) if possible, and otherwise sends it to the shard.
     pub(super) fn read_held(
         self: &Arc<Self>,

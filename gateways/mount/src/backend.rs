@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use bytes::Bytes;
+use eggs_client::internal::Internal;
 use eggs_client::{
     AttributeChanges, Client, ClientError, CreateOptions, Directory, Entry, FileReader, ListOptions, Made,
     Metadata, MoreAttributes, MountRoot, NewAttributes, PUBLISH_PAUSE, Policies, Replace, file_time,
@@ -209,10 +210,11 @@ impl RunningMount {
                 directory.make_directory(&place.name, attributes, more()).await?
             }
             New::File => {
+                let is_shared = || !Internal(&self.cluster.client).is_own_directory(place.directory);
                 let published = match opening.filter(Opening::changes) {
-                    // Do not queue an `O_EXCL` create: if two programs create the same name, one must fail,
-                    // even if the write delegation expires.
-                    Some(how) if how.new => new().placeholder().await?,
+                    // If two hosts create the same name in a shared directory, one `open` must fail, even if
+                    // the write delegation expires. In this mount's own directories, the `close` fails.
+                    Some(how) if how.new && is_shared() => new().placeholder().await?,
                     Some(_) => new().queued_placeholder().await?,
                     None => new().file("").await?,
                 };

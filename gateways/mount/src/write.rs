@@ -141,7 +141,7 @@ impl RunningMount {
         let appends = how.append;
         let empties = how.empty;
         let creates = is_new && writes;
-        let opener = Opener { thread: how.thread, writes, appends, empties, creates };
+        let opener = Opener { thread: how.thread, writes, appends, empties, creates, is_exclusive: how.new };
         let by_name = asked.place.is_some() && asked.found.attributes.inode != UNPUBLISHED;
         file.open(handle, opener, by_name).await?;
         if how.empty && !is_new {

@@ -68,9 +68,14 @@ impl Holds {
         own.insert(directory);
     }
 
+    /// Returns whether this client has created a directory, and no other client has asked for it since.
+    pub fn is_own_directory(&self, directory: InodeId) -> bool {
+        self.shared.activity.own.contains(&directory)
+    }
+
     /// Returns the directories in which a write delegation (hold) would make changes like `op` faster.
     pub(super) fn worth_holding(&self, op: &Op) -> Vec<InodeId> {
-        let own = scope::worth_holding_if_own(op).filter(|it| self.shared.activity.own.contains(it));
+        let own = scope::worth_holding_if_own(op).filter(|&it| self.is_own_directory(it));
         scope::worth_holding(op, self.shared.defers).chain(own).collect()
     }
 
@@ -86,7 +91,7 @@ impl Holds {
         {
             return;
         }
-        let is_own = self.shared.activity.own.contains(&directory);
+        let is_own = self.is_own_directory(directory);
         let counted =
             if is_own { ActivityKey::OwnDirectories(shard) } else { ActivityKey::Directory(directory) };
         let is_busy = self.shared.activity.count(counted, now);

@@ -31,6 +31,8 @@ pub struct Opener {
     pub empties: bool,
     /// Whether this open created the file.
     pub creates: bool,
+    /// `O_EXCL`.
+    pub is_exclusive: bool,
 }
 
 /// The information that the I/O shell must gather before it reports a close.

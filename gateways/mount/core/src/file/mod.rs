@@ -90,6 +90,8 @@ pub struct FileCore {
     /// Whether the creating program has not closed the file and nothing has been published yet, so that the
     /// name points to a placeholder.
     is_new: bool,
+    /// Whether the file was created with `O_EXCL`, and no publication has confirmed yet that it has its name.
+    is_claim_pending: bool,
     /// Whether the file was created without a name.
     was_unnamed: bool,
     due: PublicationDue,
@@ -119,6 +121,7 @@ impl FileCore {
             pauses: 0,
             name: FileNameState::Kept,
             is_new: false,
+            is_claim_pending: false,
             was_unnamed: false,
             due: PublicationDue::Not,
             older: None,
@@ -276,6 +279,7 @@ impl FileCore {
                     // A new file's placeholder entry is not recorded in history, so even a file that stays
                     // empty needs a published version.
                     self.is_new = true;
+                    self.is_claim_pending = opener.is_exclusive;
                     self.layers.touch();
                 }
             }
@@ -329,6 +333,7 @@ impl FileCore {
             }
             Event::Published(version) => {
                 if let Some(number) = self.layers.under_way() {
+                    self.is_claim_pending = false;
                     self.layers.published(version);
                     self.waiters.answer(number, Ok(()), outputs);
                     self.forget(outputs);
@@ -453,10 +458,12 @@ impl FileCore {
     }
 
     /// Returns the result for a request that needs no publication. If another mount has removed or reused the
-    /// file's name, the request fails, unless the file is and was empty.
+    /// file's name, the request fails, unless the file is and was empty. An empty file from `O_EXCL` fails
+    /// too, because its program may rely on being the only one that has created the name.
     fn without_publication(&self) -> Result<(), Errno> {
         let has_bytes = self.size() > 0 || self.layers.size_below() > 0;
-        if self.name == FileNameState::Taken && has_bytes { Err(Errno::STALE) } else { Ok(()) }
+        let is_needed = has_bytes || self.is_claim_pending;
+        if self.name == FileNameState::Taken && is_needed { Err(Errno::STALE) } else { Ok(()) }
     }
 
     fn release(&mut self, request: RequestId, handle: HandleId, outputs: &mut Vec<Output>) {

@@ -178,7 +178,8 @@ fn refused_log_publication_is_retried() {
 /// Returns a file of `size` bytes that a program has opened with `O_TRUNC`, or a newly created file.
 fn emptied(size: Option<u64>, rules: Rules) -> FileCore {
     let mut core = FileCore::new(Some(version(1, size.unwrap_or(0))), rules);
-    let opener = Opener { thread: 7, writes: true, empties: true, creates: size.is_none(), appends: false };
+    let opener =
+        Opener { thread: 7, writes: true, empties: true, creates: size.is_none(), ..Opener::default() };
     quietly(&mut core, Event::Opened { handle: FILE, opener });
     if size.is_some() {
         quietly(&mut core, Event::Resized { handle: Some(FILE), size: 0 });
@@ -239,6 +240,18 @@ fn closing_an_empty_file_removed_by_another_host_succeeds() {
     let mut core = emptied(None, RULES);
     assert!(publishes(&close(&mut core, CLOSE, Closer::DONE)));
     assert_eq!(core.step(Event::Changed(None)), [Output::Reply { request: CLOSE, result: Ok(()) }]);
+}
+
+#[test]
+fn closing_an_empty_exclusive_file_fails_if_another_host_has_had_its_name() {
+    for conflict in [Event::Changed(None), changed(false)] {
+        let mut core = FileCore::new(Some(version(1, 0)), RULES);
+        let opener =
+            Opener { thread: 7, writes: true, creates: true, is_exclusive: true, ..Opener::default() };
+        quietly(&mut core, Event::Opened { handle: FILE, opener });
+        assert!(publishes(&close(&mut core, CLOSE, Closer::DONE)));
+        assert!(core.step(conflict).contains(&Output::Reply { request: CLOSE, result: Err(Errno::STALE) }));
+    }
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::net::SocketAddr;
+use std::os::fd::IntoRawFd as _;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, symlink};
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -321,6 +322,19 @@ fn rename_applied_after_lease_expiry_neither_moves_nor_replaces_another_clients_
             assert_eq!(up.ctl().ok(&format!("cat {top}/0 {top}/1")).text(), both);
         });
     }
+}
+
+#[test]
+fn exclusive_create_in_an_own_directory_is_queued_and_fails_at_close_if_the_name_was_taken() {
+    with_cluster(|up, folder| {
+        let mut mount = MountedDirectory::start(up.address(), &folder.join("m"), &[]);
+        let (top, file) =
+            outlive_the_lease(up, &mut mount, "lock", 0, |top| File::create_new(top.join("lock")).unwrap());
+        // SAFETY: the descriptor is open, and nothing else owns it.
+        assert_eq!(unsafe { libc::close(file.into_raw_fd()) }, -1);
+        assert_eq!(std::io::Error::last_os_error().raw_os_error(), Some(libc::ESTALE));
+        assert_eq!(up.ctl().ok(&format!("cat {top}/lock")).text(), "theirs");
+    });
 }
 
 #[test]
