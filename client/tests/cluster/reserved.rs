@@ -61,6 +61,16 @@ async fn short_file_needs_one_block_call_and_one_shard_write() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn file_of_a_few_mib_needs_one_shard_write_on_a_single_host() {
+    const SIZE: usize = 3 << 20;
+    let world = World::start().await;
+    warm_up(&world.client, SIZE).await;
+    let file = world.client.open("/warm").await.unwrap();
+    assert!(file.read_all(u64::MAX).await.unwrap() == bytes(SIZE, 0));
+    world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn writer_survives_rejected_name_and_unwritable_reserved_disk() {
     let world = World::start().await;
     let client = &world.client;

@@ -16,15 +16,19 @@ use eggs_proto::pb::{write_op, write_result};
 use eggs_proto::{InodeId, pb};
 
 use super::{EdenFile, PreparedSpan};
+use crate::SMALL_FILE_BYTES_MAX;
 use crate::contents::unpublished::Unpublished;
 use crate::contents::writer::published;
 use crate::error::{ClientError, Result, if_found};
 use crate::names::by_path::optional;
 use crate::types::{Published, Replace};
 
-/// Timeout for writing to reserved blocks. Blocks that take longer are rewritten in the normal way, which can
-/// replace slow disks.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for writing each MiB of a span to reserved blocks. Blocks that take longer are rewritten in the
+/// normal way, which can replace slow disks.
+const WRITE_TIMEOUT_PER_MIB: Duration = Duration::from_secs(2);
+/// The longest file that uses reserved blocks if a single host has all disks. Its blocks fill the reservations
+/// of RS(4,2).
+const ONE_HOST_BYTES_MAX: u64 = 4 << 20;
 
 /// A reservation of blocks that a writer has claimed. The reservation is abandoned when this value is
 /// dropped.
@@ -45,6 +49,13 @@ pub(super) struct ReservedLinkAttempt {
 }
 
 impl EdenFile {
+    /// Returns the size of the longest file that may use reserved blocks. With several hosts, longer files
+    /// take the normal way, which watches the progress of each block and avoids a slow host.
+    pub fn reserved_bytes_max(&self) -> u64 {
+        let has_one_host = self.client.shared.cached_map().writable.hosts == 1;
+        if has_one_host { ONE_HOST_BYTES_MAX } else { SMALL_FILE_BYTES_MAX }
+    }
+
     /// Claims reserved blocks for the file's only span, if the client has any.
     pub fn places(&self, storage: Storage) -> Result<Option<TakenReservation>> {
         let shared = &self.client.shared;
@@ -81,7 +92,8 @@ impl EdenFile {
         let Some((blocks, encoded)) = blocks.zip(span.into_encoded()) else { return Ok(None) };
         let writes = reservation.into_writes(&blocks);
         let first_block = writes.first().map(|write| write.block);
-        let proofs = match shared.write_without_retry(writes, &encoded, WRITE_TIMEOUT).await {
+        let patience = WRITE_TIMEOUT_PER_MIB * encoded.size.div_ceil(1 << 20);
+        let proofs = match shared.write_without_retry(writes, &encoded, patience).await {
             Ok(proofs) => proofs,
             Err(why) => {
                 tracing::debug!(%file, %why, "blocks not written to their reserved locations");

@@ -255,14 +255,14 @@ impl FileWriter {
         queued.await?.map(|result| published(result, sum, &self.what)).transpose()
     }
 
-    /// Publishes a small file with one write to its shard. Returns `None` if no blocks are reserved for it.
+    /// Publishes a short file with one write to its shard. Returns `None` if no blocks are reserved for it.
     fn link_reserved(
         &mut self,
         replace: Replace,
         expected: InodeId,
     ) -> BoxFuture<'_, Result<Option<Published>>> {
         Box::pin(async move {
-            if self.buffer.len() as u64 > SMALL_FILE_BYTES_MAX || is_zero(&self.buffer) {
+            if self.buffer.len() as u64 > self.eden.reserved_bytes_max() || is_zero(&self.buffer) {
                 return Ok(None);
             }
             let storage = self.directory.rules.never_inline(self.buffer.len() as u32);
