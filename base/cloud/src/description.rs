@@ -9,8 +9,8 @@ use bytes::Bytes;
 use data_encoding::{BASE64, HEXUPPER_PERMISSIVE};
 use futures_util::TryStreamExt as _;
 use futures_util::future::BoxFuture;
-use http::HeaderValue;
 use http::header::EXPIRES;
+use http::{HeaderMap, HeaderValue};
 use object_store::client::{HttpRequest, HttpResponse};
 use object_store::{Attribute, GetOptions, GetResult, PutOptions};
 
@@ -40,9 +40,10 @@ pub struct Description {
     pub tags: BTreeMap<String, String>,
 }
 
-/// A request extension that carries the `Expires` header, which `object_store` cannot send.
+/// A request extension with the headers that `object_store` cannot send: `Expires`, and values that are not
+/// ASCII.
 #[derive(Clone)]
-struct Expires(HeaderValue);
+struct ExtraHeaders(HeaderMap);
 
 /// A response extension that holds the object attributes which [`extract_description`] extracted from the
 /// headers.
@@ -68,28 +69,37 @@ impl Description {
     }
 
     pub(crate) fn options(&self) -> PutOptions {
-        let headers =
-            HEADERS.into_iter().filter_map(|(name, header)| Some((header, self.headers.get(name)?.clone())));
+        let mut headers = Vec::new();
+        let mut extra = HeaderMap::new();
+        for (name, attribute) in HEADERS {
+            let Some(value) = self.headers.get(name) else { continue };
+            if value.is_ascii() {
+                headers.push((attribute, value.clone()));
+            } else if let Ok(value) = HeaderValue::from_bytes(value.as_bytes()) {
+                extra.insert(name, value);
+            }
+        }
         let metadata = self
             .metadata
             .iter()
             .map(|(name, value)| (Attribute::Metadata(name.clone().into()), encode(value)));
-        let mut options = PutOptions { attributes: headers.chain(metadata).collect(), ..Default::default() };
+        let attributes = headers.into_iter().chain(metadata).collect();
+        let mut options = PutOptions { attributes, ..Default::default() };
         for (key, value) in &self.tags {
             options.tags.push(key, value);
         }
         if let Some(expires) = self.headers.get(EXPIRES.as_str()).and_then(|text| text.parse().ok()) {
-            options.extensions.insert(Expires(expires));
+            extra.insert(EXPIRES, expires);
         }
+        options.extensions.insert(ExtraHeaders(extra));
         options
     }
 }
 
-/// Adds the `Expires` header from the request's extension, if there is one. The request's signature does not
-/// need to cover this header.
-pub(crate) fn add_expires(request: &mut HttpRequest) {
-    if let Some(Expires(value)) = request.extensions_mut().remove() {
-        request.headers_mut().insert(EXPIRES, value);
+/// Adds the request's [`ExtraHeaders`]. The request's signature does not need to cover them.
+pub(crate) fn add_extra_headers(request: &mut HttpRequest) {
+    if let Some(ExtraHeaders(headers)) = request.extensions_mut().remove() {
+        request.headers_mut().extend(headers);
     }
 }
 

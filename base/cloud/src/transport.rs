@@ -104,7 +104,7 @@ impl HttpService for CloudTransport {
         if is_amended || has_new_headers {
             self.sign_again(&mut request).await?;
         }
-        description::add_expires(&mut request);
+        description::add_extra_headers(&mut request);
         let mut response = self.exchange_with_optional(&mut request).await?;
         if is_decompressed(&request, &response) {
             request.headers_mut().insert(ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
