@@ -34,12 +34,18 @@ pub const FIRST: &[&str] = &["eggsctl"];
 pub const BENCH: &[&str] = &["eggsctl", "eggs-blockd", "eggs-bench"];
 /// The additional packages that `bench hosts` runs.
 const HOSTS: &[&str] = &["eggs-shuckle", "eggs-shard", "eggs-crossdir"];
+/// The additional package that `bench waits` runs.
+const WAITS: &[&str] = &["eggs-s3"];
 
 /// Runs a load against the release build of a cluster and prints the results.
 pub fn bench(rest: &ForwardedArgs) -> Result<()> {
     let mut build = cargo(&["build", "--release", "--locked"]);
-    let hosts: &[&str] = if rest.arguments.iter().any(|word| word == "hosts") { HOSTS } else { &[] };
-    build.args(BENCH.iter().chain(hosts).flat_map(|package| ["--package", package]));
+    let additional = rest.arguments.iter().flat_map(|word| match word.to_str() {
+        Some("hosts") => HOSTS,
+        Some("waits") => WAITS,
+        _ => &[],
+    });
+    build.args(BENCH.iter().chain(additional).flat_map(|package| ["--package", package]));
     run(build)?;
     let error = Command::new(binary("release", "eggs-bench")?).args(&rest.arguments).exec();
     bail!("cannot run eggs-bench: {error}");

@@ -1,4 +1,4 @@
-//! Upper bounds on counted quantities: fsyncs, requests, memory and bytes sent.
+//! Upper bounds on counted quantities: fsyncs, waits, requests, memory and bytes sent.
 //!
 //! Times, rates, CPU and their ratios have no bounds. They depend on the machine, so healthy code would
 //! exceed a bound on a slow or busy one.
@@ -59,15 +59,52 @@ const JOB_BOUNDS: &[(&str, &str, [f64; 4])] = &[
     ("appends", FSYNC, [0.1, 0.7, 0.05, 5.3]),
     ("remove", "", [0.1, 7.2, 0.05, 22.0]),
     ("remove", FSYNC, [0.1, 0.2, 0.05, 21.0]),
+    ("photos", "", [1.3, 3.7, 6.5, 37.0]),
+    ("photos", FSYNC, [1.3, 3.7, 6.5, 37.0]),
+    ("checkpoints", "", [7.0, 12.0, 14.0, 1100.0]),
+    ("checkpoints", FSYNC, [7.0, 12.0, 14.0, 1100.0]),
     ("random_reads", "", [1.1, 0.1, 2.5, 7.0]),
 ];
+
+/// For each operation of the suite `waits`: its name, and the bounds of its waits, its requests, and the
+/// bytes that it sends per byte. The first two allow for noise, but not for one more wait or request.
+const WRITE_BOUNDS: &[(&str, [f64; 3])] = &[
+    ("create_1k", [1.7, 1.5, 1.6]),
+    ("create_12k", [3.7, 2.5, 3.2]),
+    ("create_100k", [3.7, 3.5, 1.75]),
+    ("create_3m", [4.7, 9.5, 1.55]),
+    ("exclusive_1k", [2.7, 2.5, 1.85]),
+    ("exclusive_12k", [4.7, 3.5, 3.2]),
+    ("exclusive_100k", [4.7, 3.5, 1.75]),
+    ("exclusive_3m", [5.7, 9.5, 1.55]),
+    ("s3_put_1k", [1.7, 3.5, 1.85]),
+    ("s3_put_12k", [3.7, 4.5, 3.2]),
+    ("s3_put_100k", [3.7, 4.5, 1.75]),
+    ("s3_put_3m", [4.7, 10.5, 1.55]),
+];
+
+/// For each cold read of the suite `waits`: its name, and the bounds of its round trips and its requests.
+const READ_BOUNDS: &[(&str, [f64; 2])] =
+    &[("read_1k", [1.7, 1.5]), ("read_12k", [2.7, 2.5]), ("read_100k", [2.7, 5.5])];
 
 /// Returns the upper bound for a row's median, if the row has one.
 pub fn of(suite: &str, row: &str, clients: u32) -> Option<f64> {
     if suite == "jobs" {
         return of_job(row);
     }
+    if suite == "waits" {
+        return of_operation(WRITE_BOUNDS, ["waits", "requests", "sent"], row)
+            .or_else(|| of_operation(READ_BOUNDS, ["round_trips", "requests"], row));
+    }
     BOUNDS.iter().find(|bound| (bound.0, bound.1, bound.2) == (suite, row, clients)).map(|bound| bound.3)
+}
+
+/// Looks up the row `OPERATION_COUNT` in a table whose columns are `counts`.
+fn of_operation<const N: usize>(table: &[(&str, [f64; N])], counts: [&str; N], row: &str) -> Option<f64> {
+    table.iter().find_map(|(operation, bounds)| {
+        let count = row.strip_prefix(*operation)?.strip_prefix('_')?;
+        Some(bounds[counts.iter().position(|known| *known == count)?])
+    })
 }
 
 fn of_job(row: &str) -> Option<f64> {

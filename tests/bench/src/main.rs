@@ -8,8 +8,9 @@
 //!
 //! Reading order: this file, `builds` and `turn` (alternating between builds), `cluster` (the cluster under
 //! test), `measure` (CPU, medians), `report` (rows, table), `bounds` (limits on counts), `load` (load
-//! generation), `counted` (the cluster's counters), then the suites `start`, `meta`, `crossdir`, `data`,
-//! `replicated`, `hosts`, `links`, `seeks`, `time`, `growth`, `mount`, `jobs`, `tiers` and `s3`.
+//! generation), `counted` (the cluster's counters), `slow_syncs` (slower drives), then the suites `start`,
+//! `meta`, `crossdir`, `data`, `replicated`, `hosts`, `links`, `seeks`, `time`, `growth`, `mount`, `jobs`,
+//! `waits`, `tiers` and `s3`.
 
 mod bounds;
 mod builds;
@@ -32,10 +33,12 @@ mod report;
 mod restore;
 mod s3;
 mod seeks;
+mod slow_syncs;
 mod start;
 mod tiers;
 mod time;
 mod turn;
+mod waits;
 
 use std::ffi::OsStr;
 use std::path::PathBuf;
@@ -80,8 +83,8 @@ struct Bench {
     /// Measure the programs in DIR; if repeated, these builds take turns (not for mount, jobs, tiers and s3)
     ///
     /// Each build is compared with the first one, and rows that it does not support are omitted. The clusters
-    /// of all builds run at the same time and are loaded in turn. In replicated, links, seeks, time and
-    /// growth, each build instead runs the whole suite on new clusters, once per run.
+    /// of all builds run at the same time and are loaded in turn. In replicated, links, seeks, time,
+    /// growth and waits, each build instead runs the whole suite on new clusters, once per run.
     #[arg(long, value_name = "NAME=DIR", value_parser = Build::parse, conflicts_with_all = ["addr", "eggsctl"])]
     programs: Vec<Build>,
     /// Measure only rows whose names begin with NAME, and related rows (start, meta, crossdir, data, links,
@@ -130,6 +133,8 @@ enum Suite {
     /// Everyday programs on a real tree in a mount, compared with the disk and other mounted filesystems
     /// (needs root)
     Jobs,
+    /// The waits, requests and bytes that one file costs, in a mount and through S3 (needs root)
+    Waits,
     /// Buckets, the cache and peers, compared with JuiceFS and rclone (needs root; minio, rclone and juicefs
     /// are taken from PATH)
     Tiers,
@@ -163,6 +168,7 @@ impl Suite {
             Suite::Growth => growth::run(setup, report).await,
             Suite::Mount => mount::run(setup, report).await,
             Suite::Jobs => jobs::run(setup, report).await,
+            Suite::Waits => waits::run(setup, report).await,
             Suite::Tiers => tiers::run(setup, report).await,
             Suite::S3 => s3::run(setup, report).await,
         }
@@ -251,6 +257,7 @@ impl Bench {
                 | Suite::Growth
                 | Suite::Time
                 | Suite::Jobs
+                | Suite::Waits
                 | Suite::Tiers
                 | Suite::S3
         );

@@ -31,7 +31,7 @@ use super::replicated::one_tree;
 use super::report::{Report, Sample};
 pub use slow::{DEVICE, SlowCable};
 
-pub const HOSTS: usize = 3;
+const HOSTS: usize = 3;
 /// One-way delays, each with its label in row names.
 const DELAYS: [(Duration, &str); 3] =
     [(Duration::ZERO, "0ms"), (Duration::from_micros(100), "0.1ms"), (Duration::from_micros(500), "0.5ms")];

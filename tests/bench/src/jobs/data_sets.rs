@@ -7,7 +7,7 @@ use anyhow::Result;
 
 use super::input::Input;
 use super::list::{Job, Unit};
-use super::place::{Kind, Place};
+use super::place::Place;
 use crate::mount::drop_caches;
 
 pub const ROW: &str = "data_sets";
@@ -58,9 +58,7 @@ pub fn measure(places: &mut [&mut Place], input: &Input, rounds: u32) -> Result<
                 // Load the source into the page cache.
                 copy(&mut File::open(&source)?, &mut std::io::sink())?;
                 place.run(write, &directory, input)?;
-                if let Kind::Own(mounted, _) = &mut place.kind {
-                    mounted.remount()?;
-                }
+                place.remount()?;
                 drop_caches()?;
                 place.run(read, &directory, input)?;
                 place.within(&directory, |path| Ok(std::fs::remove_dir_all(path)?))?;

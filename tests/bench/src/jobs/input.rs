@@ -1,11 +1,13 @@
-//! The input of the jobs: a tree of real files, and an archive of it.
+//! The input of the jobs: a tree of real files, an archive of it, and large files with random contents.
 
+use std::fs::File;
+use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 
-use super::list::{PROGRAMS, Unit};
+use super::list::{CHECKPOINTS, PHOTOS, PROGRAMS, Unit};
 
 /// Paths excluded from the tree: the git repository, and files that installations add to Python's library.
 const LEFT_OUT: [&str; 4] = ["./.git", "./config-*", "./site-packages", "./sitecustomize.py"];
@@ -44,6 +46,21 @@ impl Input {
         ensure!(files > 0, "{} has no files", source.display());
         eprintln!("{files} files of {}", source.display());
         Ok(Input { directory, files })
+    }
+
+    /// Adds the directories `photos` and `checkpoints`.
+    pub fn add_large_files(&self) -> Result<()> {
+        for (name, (files, mib)) in [("photos", PHOTOS), ("checkpoints", CHECKPOINTS)] {
+            let directory = self.directory.join(name);
+            std::fs::create_dir(&directory)?;
+            for number in 0..files {
+                let mut file = File::create(directory.join(format!("{name}-{number}")))?;
+                std::io::copy(&mut File::open("/dev/urandom")?.take(mib << 20), &mut file)?;
+                // Writing the file back later would slow down a job.
+                file.sync_all()?;
+            }
+        }
+        Ok(())
     }
 
     /// Returns the number of units in a job.

@@ -13,7 +13,7 @@ pub struct Job {
 pub enum Unit {
     /// The files of the tree, however often the job visits each.
     File,
-    /// This many commits, lines or reads.
+    /// This many commits, lines, reads or large files.
     Steps(u64),
 }
 
@@ -21,8 +21,15 @@ const fn of_tree(row: &'static str, script: &'static str) -> Job {
     Job { row, script, unit: Unit::File }
 }
 
+/// The number and size in MiB of the files in `$IN/photos`.
+pub const PHOTOS: (u64, u64) = (80, 3);
+/// The number and size in MiB of the files in `$IN/checkpoints`.
+pub const CHECKPOINTS: (u64, u64) = (3, 128);
+/// The jobs that work on small files.
+pub const SMALL_JOBS: &[Job] = JOBS.split_at(12).0;
+
 /// The jobs in order. Each job works on the files left by the previous ones.
-pub const JOBS: [Job; 12] = [
+pub const JOBS: [Job; 14] = [
     of_tree("untar", r#"mkdir tree; tar xf "$IN/tree.tar" -C tree"#),
     of_tree("list", "ls -lR tree"),
     // grep exits with 1 if nothing matches.
@@ -53,6 +60,8 @@ pub const JOBS: [Job; 12] = [
         unit: Unit::Steps(1000),
     },
     of_tree("remove", "rm -rf tree copy synced clone database log"),
+    Job { row: "photos", script: r#"cp "$IN"/photos/* ."#, unit: Unit::Steps(PHOTOS.0) },
+    Job { row: "checkpoints", script: r#"cp "$IN"/checkpoints/* ."#, unit: Unit::Steps(CHECKPOINTS.0) },
 ];
 
 /// Programs that the scripts need, in addition to coreutils.

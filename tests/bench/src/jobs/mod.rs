@@ -5,14 +5,16 @@
 //! between jobs, as in real use.
 //!
 //! `list` defines the jobs, `input` prepares their tree, and `place` runs them and counts their requests.
-//! `reads` and `data_sets` implement their own rows.
+//! `peers` starts other filesystems. `reads` and `data_sets` implement their own rows.
 
 mod data_sets;
 mod input;
 mod list;
+mod peers;
 mod place;
 mod reads;
 
+use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -22,22 +24,27 @@ use eggs_tests::Network;
 
 use super::Setup;
 use super::cluster::Cluster;
-use super::hosts::{HOSTS, SlowCable};
+use super::hosts::SlowCable;
 use super::measure::median;
 use super::mount::drop_caches;
 use super::report::{Report, Sample};
+use super::slow_syncs::SlowSyncs;
 use input::Input;
-use list::JOBS;
-pub use place::COUNTS;
-use place::{Kind, Place};
+use list::{JOBS, Job, SMALL_JOBS};
+use peers::{PeerServers, PeerSystem};
+use place::Kind;
+pub use place::{COUNTS, Place, log_in};
 
 /// The row of the geometric mean.
 const MEAN: &str = "jobs";
 const RATIO: &str = "of best beside";
+const PEER_RATIO: &str = "of that peer";
 /// Row suffix for the mount with `--durable fsync`.
 pub const FSYNC: &str = "_fsync";
 /// One-way network delay.
 const DELAY: Duration = Duration::from_micros(500);
+/// The time that `--slow-sync` adds to each sync. Consumer SSDs need 1 to 5 ms.
+const SYNC_DELAY: Duration = Duration::from_millis(4);
 
 #[derive(Debug, Clone, Args)]
 pub struct JobOptions {
@@ -47,10 +54,17 @@ pub struct JobOptions {
     /// How many files of 100 KiB are read in random order (jobs)
     #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = value_parser!(u64).range(8..=1_000_000))]
     read_files: u64,
-    /// Add a 1 ms round trip between the mounts and the cluster (jobs). Cannot be combined with --beside, as
-    /// other filesystems would not be delayed
+    /// Start another filesystem and measure it too (jobs); repeatable. Its programs are taken from PATH
+    #[arg(long, value_name = "NAME", conflicts_with = "beside")]
+    peer: Vec<PeerSystem>,
+    /// Add a 1 ms round trip between all mounts and their servers (jobs). Use --peer instead of --beside,
+    /// whose filesystems would not be delayed
     #[arg(long, conflicts_with = "beside")]
     round_trip: bool,
+    /// Add 4 ms to every sync of all servers (jobs). Use --peer instead of --beside, whose filesystems would
+    /// not be delayed
+    #[arg(long, conflicts_with = "beside")]
+    slow_sync: bool,
 }
 
 pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
@@ -58,32 +72,53 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     drop_caches()?;
     let input =
         Input::prepare(setup.jobs.tree.as_deref(), std::path::absolute(setup.scratch.fresh("input")?)?)?;
-    if !setup.jobs.round_trip {
+    let options = &setup.jobs;
+    if !options.round_trip && !options.slow_sync && options.peer.is_empty() {
         let cluster = setup.cluster()?;
         cluster.settle().await;
-        measure(setup, report, &cluster, &input)?;
+        measure(setup, report, &cluster, &[], &input)?;
         cluster.stop();
         return Ok(());
     }
-    let network = Network::without_filters(HOSTS).map_err(anyhow::Error::msg);
+    let network = Network::without_filters(1).map_err(anyhow::Error::msg);
     let network = network.context("no network namespaces: they need root and iproute2")?;
-    let _cable = SlowCable::connect(&network, DELAY)?;
-    let data = setup.scratch.fresh("cluster")?;
-    let cluster = network.on_host(0, || Cluster::start_at(&setup.eggsctl, &data, network.address(0)))?;
+    let _cable = options.round_trip.then(|| SlowCable::connect(&network, DELAY)).transpose()?;
+    let (cluster, peers) = network.on_host(0, || start_servers(setup, network.address(0)))?;
     cluster.settle().await;
-    network.on_client(|| measure(setup, report, &cluster, &input))?;
+    network.on_client(|| measure(setup, report, &cluster, &peers, &input))?;
     cluster.stop();
     Ok(())
 }
 
-fn measure(setup: &Setup, report: &mut Report, cluster: &Cluster, input: &Input) -> Result<()> {
+/// Starts the servers of all systems. They inherit this thread's network namespace and its slow syncs.
+fn start_servers(setup: &Setup, ip: Ipv4Addr) -> Result<(Cluster, Vec<PeerServers>)> {
+    if setup.jobs.slow_sync {
+        SlowSyncs::intercept()?.set_delay(SYNC_DELAY);
+    }
+    let cluster = Cluster::start_at(&setup.eggsctl, &setup.scratch.fresh("cluster")?, ip)?;
+    let peers = setup.jobs.peer.iter().map(|&system| PeerServers::start(system, &setup.scratch, ip));
+    Ok((cluster, peers.collect::<Result<_>>()?))
+}
+
+fn measure(
+    setup: &Setup,
+    report: &mut Report,
+    cluster: &Cluster,
+    peers: &[PeerServers],
+    input: &Input,
+) -> Result<()> {
     let mut places = places(setup, cluster)?;
+    for peer in peers {
+        places.push(peer.mount()?);
+    }
     if setup.wants(MEAN) || setup.wants_any(&JOBS.map(|job| job.row)) {
+        input.add_large_files()?;
         take_turns(&mut places, input, setup.runs)?;
         for job in JOBS {
             rows(report, &places, job.row, 1);
         }
-        mean_rows(report, &places);
+        mean_rows(report, &places, MEAN, SMALL_JOBS);
+        mean_rows(report, &places, "all_jobs", &JOBS);
     }
     if setup.wants(data_sets::ROW) {
         let mut durable = places.iter_mut().filter(|place| place.suffix != FSYNC).collect::<Vec<_>>();
@@ -98,18 +133,14 @@ fn measure(setup: &Setup, report: &mut Report, cluster: &Cluster, input: &Input)
         reads::measure(&mut readers, input, setup.jobs.read_files, setup.runs)?;
         rows(report, &places, reads::ROW, reads::PROCESSES);
     }
-    for place in places {
-        if let Kind::Own(mounted, _) = place.kind {
-            mounted.end();
-        }
-    }
+    places.into_iter().for_each(Place::end);
     Ok(())
 }
 
 fn places(setup: &Setup, cluster: &Cluster) -> Result<Vec<Place>> {
     let ext4 = setup.scratch.fresh("ext4")?;
     std::fs::create_dir(&ext4)?;
-    place::log_in(setup, cluster)?;
+    log_in(setup, cluster)?;
     let mut places = vec![
         Place::mount(setup, cluster, "", "close")?,
         Place::mount(setup, cluster, FSYNC, "fsync")?,
@@ -117,7 +148,7 @@ fn places(setup: &Setup, cluster: &Cluster) -> Result<Vec<Place>> {
     ];
     for beside in &setup.beside {
         let directory = beside.mounted_directory(setup.scratch.path())?;
-        places.push(Place::new(&beside.suffix(), Kind::Peer, directory));
+        places.push(Place::new(&beside.suffix(), Kind::Peer(None), directory));
     }
     Ok(places)
 }
@@ -135,7 +166,7 @@ fn take_turns(places: &mut [Place], input: &Input, rounds: u32) -> Result<()> {
             for job in JOBS {
                 place.run(job, &directory, input).context(job.row)?;
             }
-            place.within(&directory, |path| Ok(std::fs::remove_dir(path)?))?;
+            place.within(&directory, |path| Ok(std::fs::remove_dir_all(path)?))?;
         }
     }
     Ok(())
@@ -160,16 +191,20 @@ fn rows(report: &mut Report, places: &[Place], row: &str, clients: u32) {
     }
 }
 
-fn mean_rows(report: &mut Report, places: &[Place]) {
-    for place in places {
-        let of_jobs: Option<Vec<_>> = JOBS.iter().map(|job| ratios(place, places, job.row)).collect();
-        if let Some(of_jobs) = of_jobs {
-            report.row(
-                format!("{MEAN}{}_ratio", place.suffix),
-                1,
-                RATIO,
-                &samples(geometric_means(&of_jobs)),
-            );
+/// Reports the geometric means of each mount's ratios in `jobs`: to the fastest peer at each job, and to each
+/// peer. Also reports the lowest ratio to each peer.
+fn mean_rows(report: &mut Report, places: &[Place], name: &str, jobs: &[Job]) {
+    for own in places {
+        let to_best: Option<Vec<_>> = jobs.iter().map(|job| ratios(own, places, job.row)).collect();
+        let Some(to_best) = to_best else { continue };
+        let name = format!("{name}{}", own.suffix);
+        report.row(format!("{name}_ratio"), 1, RATIO, &samples(geometric_means(&to_best)));
+        for peer in peers_among(places) {
+            let to_peer = Vec::from_iter(jobs.iter().map(|job| ratios_to(peer, own, job.row)));
+            let lowest = to_peer.iter().map(|ratios| median(ratios)).fold(f64::INFINITY, f64::min);
+            let name = format!("{name}_over{}", peer.suffix);
+            report.row(&name, 1, PEER_RATIO, &samples(geometric_means(&to_peer)));
+            report.row(format!("{name}_lowest"), 1, PEER_RATIO, &[lowest.into()]);
         }
     }
 }
@@ -180,12 +215,18 @@ fn ratios(own: &Place, places: &[Place], row: &str) -> Option<Vec<f64>> {
     if !matches!(own.kind, Kind::Own(..)) {
         return None;
     }
-    let against = |peer: &Place| {
-        let rounds = peer.runs(row).iter().zip(own.runs(row));
-        rounds.map(|(peer, own)| peer.time.value / own.time.value).collect::<Vec<_>>()
-    };
-    let peers = places.iter().filter(|place| matches!(place.kind, Kind::Peer));
-    peers.map(against).min_by(|one, other| median(one).total_cmp(&median(other)))
+    let to_each = peers_among(places).map(|peer| ratios_to(peer, own, row));
+    to_each.min_by(|one, other| median(one).total_cmp(&median(other)))
+}
+
+/// Returns a mount's speed relative to one peer, for each round.
+fn ratios_to(peer: &Place, own: &Place, row: &str) -> Vec<f64> {
+    let rounds = peer.runs(row).iter().zip(own.runs(row));
+    rounds.map(|(peer, own)| peer.time.value / own.time.value).collect()
+}
+
+fn peers_among(places: &[Place]) -> impl Iterator<Item = &Place> {
+    places.iter().filter(|place| matches!(place.kind, Kind::Peer(_)))
 }
 
 /// Returns the geometric mean of the jobs' ratios for each round.

@@ -29,7 +29,8 @@ pub enum Kind {
     /// A mount of the cluster, and the address of its metrics.
     Own(Box<Mounted>, SocketAddr),
     Disk,
-    Peer,
+    /// Another filesystem, and its mount if the benchmark started it.
+    Peer(Option<Box<Mounted>>),
 }
 
 #[derive(Debug)]
@@ -67,6 +68,21 @@ impl Place {
         }
         let mounted = Mounted::start(command, &mountpoint, Readiness::Printed)?;
         Ok(Place::new(suffix, Kind::Own(Box::new(mounted), metrics), &mountpoint))
+    }
+
+    /// Empties the caches of a mount of the cluster by remounting it. Other filesystems keep their caches.
+    pub fn remount(&mut self) -> Result<()> {
+        match &mut self.kind {
+            Kind::Own(mounted, _) => mounted.remount(),
+            Kind::Disk | Kind::Peer(_) => Ok(()),
+        }
+    }
+
+    /// Unmounts the filesystem if the benchmark mounted it.
+    pub fn end(self) {
+        if let Kind::Own(mounted, _) | Kind::Peer(Some(mounted)) = self.kind {
+            mounted.end();
+        }
     }
 
     pub fn runs(&self, row: &str) -> &[Run] {

@@ -42,15 +42,13 @@ pub fn measure(places: &mut [&mut Place], input: &Input, files: u64, rounds: u32
         for turn in 0..places.len() {
             let number = (round + turn) % places.len();
             let place = &mut *places[number];
-            if let Kind::Own(mounted, _) = &mut place.kind {
-                mounted.remount()?;
-            }
+            place.remount()?;
             drop_caches()?;
             place.run(job, &directory, input)?;
         }
     }
     // Only peers need cleaning up. The other files are removed with the scratch directory.
-    for place in places.iter().filter(|place| matches!(place.kind, Kind::Peer)) {
+    for place in places.iter().filter(|place| matches!(place.kind, Kind::Peer(_))) {
         place.within(&directory, |path| Ok(std::fs::remove_dir_all(path)?))?;
     }
     Ok(())

@@ -37,6 +37,15 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
+    /// Creates the endpoint of an EggsFS gateway. `key` is the output of `eggsctl s3 key add --json`.
+    pub fn with_key(address: SocketAddr, key: &str) -> Result<Endpoint> {
+        let key: serde_json::Value = serde_json::from_str(key)?;
+        let text = |field: &'static str| key[field].as_str().map(str::to_owned).context(field);
+        let key_id = text("access_key_id")?;
+        let secret = text("secret_access_key")?;
+        Ok(Endpoint { address, key_id, secret, processes: Vec::new() })
+    }
+
     pub fn s5cmd(&self) -> Command {
         let mut command = program("s5cmd");
         command.args([format!("--endpoint-url=http://{}", self.address), format!("--numworkers={CLIENTS}")]);
@@ -47,6 +56,11 @@ impl Endpoint {
 
     pub fn put(&self, directory: &Path, prefix: &str) -> Result<()> {
         self.copy([format!("{}/", directory.display()), format!("s3://{prefix}/")])
+    }
+
+    /// Uploads a file with a single request.
+    pub fn put_object(&self, file: &Path, object: &str) -> Result<()> {
+        output(self.curl(object).arg("--upload-file").arg(file)).map(drop)
     }
 
     pub fn get(&self, prefix: &str, directory: &Path) -> Result<()> {

@@ -7,8 +7,8 @@
 //! `servers` starts the servers, and `endpoint` runs the client. Each function of [`Turn`] measures a group
 //! of rows.
 
-mod endpoint;
-mod servers;
+pub mod endpoint;
+pub mod servers;
 
 use std::fs::File;
 use std::io::Write as _;

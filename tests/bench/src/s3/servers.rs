@@ -16,8 +16,8 @@ use crate::Setup;
 use crate::cluster::Cluster;
 
 /// Dummy credentials, in the format that Garage requires.
-const KEY_ID: &str = "GK0123456789abcdef01234567";
-const SECRET: &str = "5ec2e75ec2e75ec2e75ec2e75ec2e75ec2e75ec2e75ec2e75ec2e75ec2e70123";
+pub const KEY_ID: &str = "GK0123456789abcdef01234567";
+pub const SECRET: &str = "5ec2e75ec2e75ec2e75ec2e75ec2e75ec2e75ec2e75ec2e75ec2e75ec2e70123";
 const START_MAX: Duration = Duration::from_secs(90);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -95,7 +95,7 @@ impl Servers {
                 eprintln!("{missing} is not in PATH, so {} is left out", system.name());
                 continue;
             }
-            let mut peer = Peer { folder: setup.scratch.fresh(system.name())?, processes: Vec::new() };
+            let mut peer = Peer::create(setup.scratch.fresh(system.name())?)?;
             endpoints.push((system, peer.start(system).with_context(|| system.name())?));
             peers.push(peer);
         }
@@ -117,15 +117,9 @@ impl Servers {
                 System::Limited => drop(eggsctl(&format!("grant {name} /{name} writer"))?),
                 _ => {}
             }
-            let key: serde_json::Value =
-                serde_json::from_str(&eggsctl(&format!("s3 key add {name} --root /{name} --json"))?)?;
-            let text = |field: &'static str| key[field].as_str().map(str::to_owned).context(field);
-            let key_id = text("access_key_id")?;
-            let secret = text("secret_access_key")?;
-            endpoints.push((
-                system,
-                Endpoint { address, key_id, secret, processes: Vec::from_iter(cluster.pid()) },
-            ));
+            let key = eggsctl(&format!("s3 key add {name} --root /{name} --json"))?;
+            let processes = Vec::from_iter(cluster.pid());
+            endpoints.push((system, Endpoint { processes, ..Endpoint::with_key(address, &key)? }));
         }
         Ok(Servers { endpoints, cluster, _peers: peers })
     }
@@ -136,14 +130,19 @@ impl Servers {
 }
 
 /// The processes of another system. They are killed when it is dropped.
-struct Peer {
-    folder: PathBuf,
+pub struct Peer {
+    pub folder: PathBuf,
     processes: Vec<Process>,
 }
 
 impl Peer {
+    /// Creates the folder in which the peer's programs run.
+    pub fn create(folder: PathBuf) -> Result<Peer> {
+        std::fs::create_dir(&folder)?;
+        Ok(Peer { folder, processes: Vec::new() })
+    }
+
     fn start(&mut self, system: System) -> Result<Endpoint> {
-        std::fs::create_dir(&self.folder)?;
         let address = reserve_port();
         match system {
             System::Minio => self.minio(address, "data")?,
@@ -165,7 +164,7 @@ impl Peer {
         Ok(endpoint)
     }
 
-    fn minio(&mut self, address: SocketAddr, disks: &str) -> Result<()> {
+    pub fn minio(&mut self, address: SocketAddr, disks: &str) -> Result<()> {
         let mut command = self.command(&format!("minio server {disks} --quiet --address={address}"));
         // MinIO needs `MINIO_CI_CD` to accept several disks on the root filesystem.
         command
@@ -232,16 +231,22 @@ impl Peer {
 
     fn redis(&mut self) -> Result<SocketAddr> {
         let address = reserve_port();
-        let words = format!(
-            "redis-server --bind 127.0.0.1 --port {} --appendonly yes --appendfsync always",
-            address.port()
-        );
-        self.spawn(self.command(&words).args(["--save", ""]));
-        self.until(|| Ok(TcpStream::connect(address)?))?;
+        self.redis_at(address)?;
         Ok(address)
     }
 
-    fn command(&self, words: &str) -> Command {
+    pub fn redis_at(&mut self, address: SocketAddr) -> Result<()> {
+        // In protected mode, Redis would refuse clients from another network namespace.
+        let words = format!(
+            "redis-server --bind {} --port {} --protected-mode no --appendonly yes --appendfsync always",
+            address.ip(),
+            address.port()
+        );
+        self.spawn(self.command(&words).args(["--save", ""]));
+        self.until(|| Ok(TcpStream::connect(address)?)).map(drop)
+    }
+
+    pub fn command(&self, words: &str) -> Command {
         let (name, arguments) = words.split_once(' ').unwrap_or((words, ""));
         let mut command = program(name);
         command.args(arguments.split_whitespace()).current_dir(&self.folder).env("HOME", &self.folder);
@@ -250,13 +255,13 @@ impl Peer {
         command
     }
 
-    fn spawn(&mut self, command: &mut Command) {
+    pub fn spawn(&mut self, command: &mut Command) {
         let name = command.get_program().display().to_string();
         self.processes.push(Process::spawn(&name, command));
     }
 
     /// Repeats `work` until the server has started.
-    fn until<T>(&self, work: impl Fn() -> Result<T>) -> Result<T> {
+    pub fn until<T>(&self, work: impl Fn() -> Result<T>) -> Result<T> {
         let began = Instant::now();
         loop {
             match work() {
