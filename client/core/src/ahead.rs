@@ -18,6 +18,9 @@ const AHEAD_MIN: u64 = 1 << 20;
 const AHEAD_MAX: u64 = 32 << 20;
 /// Size up to which a file is fetched whole on its second sequential read.
 const SHORT_FILE_BYTES: u64 = 8 << 20;
+/// Size up to which a file is fetched whole when its beginning is read. A program with a small buffer would
+/// otherwise wait twice, and a disk reads this much in a fraction of the time of a seek.
+const SMALL_FILE_BYTES: u64 = 256 << 10;
 /// Maximum number of concurrent sequential readers (sequences of reads) that are tracked for one version of a
 /// file.
 const SEQUENCES_MAX: usize = 16;
@@ -65,7 +68,11 @@ impl Ahead {
         let near = self.near_bytes(&range);
         let continues_start = self.reads == 1 && self.began == 0 && range.start == self.end;
         let is_sequence = self.follow(range.clone(), self.is_near(&range)).is_some();
-        if file_size <= SHORT_FILE_BYTES && self.began == 0 && (is_sequence || continues_start) {
+        let starts_small_file = file_size <= SMALL_FILE_BYTES && range.start == 0 && range.end < file_size;
+        if file_size <= SHORT_FILE_BYTES
+            && self.began == 0
+            && (is_sequence || continues_start || starts_small_file)
+        {
             return Some(self.end.saturating_sub(near)..file_size);
         }
         let ahead = self.end.saturating_sub(self.began).clamp(AHEAD_MIN, AHEAD_MAX).max(self.wide_bytes);
@@ -242,6 +249,15 @@ mod tests {
         let mut ahead = Ahead::default();
         assert_eq!(ahead.read(0..REQUEST, 3 << 20), None);
         assert_eq!(ahead.read(REQUEST..2 * REQUEST, 3 << 20), Some(0..3 << 20));
+    }
+
+    #[test]
+    fn a_small_file_is_fetched_whole_at_its_first_read() {
+        let size = SMALL_FILE_BYTES;
+        assert_eq!(Ahead::default().read(0..4096, size), Some(0..size));
+        assert_eq!(Ahead::default().read(0..4096, size + 1), None);
+        assert_eq!(Ahead::default().read(4096..8192, size), None);
+        assert_eq!(Ahead::default().read(0..size, size), None, "nothing is left to prefetch");
     }
 
     #[test]
