@@ -8,6 +8,7 @@
 //!   the request, and call [`SharedHoldCache::learn`].
 //! - For a write: call [`SharedHoldCache::begin_write`], send the request, and call
 //!   [`SharedHoldCache::end_write`].
+//! - Before requesting a file's spans in order to read its contents: [`SharedHoldCache::spans`].
 //! - For the cache's own background requests: [`SharedHoldCache::jobs`] and [`SharedHoldCache::done`].
 //!
 //! Coordinator transactions need no call, because their steps recall this client's delegations just as they
@@ -15,13 +16,15 @@
 //!
 //! Each shard has one lease (`reader`) and the metadata cached under it (`known`). `answer` builds replies
 //! from that cache, `learn` fills it, and `changes` prevents caching of replies that a write or a recall has
-//! made stale. Times come from a clock that keeps running while the host is suspended.
+//! made stale. `spans` keeps the spans of small files, which may be stale. Times come from a clock that keeps
+//! running while the host is suspended.
 
 mod answer;
 mod changes;
 mod known;
 mod learn;
 mod reader;
+mod spans;
 #[cfg(test)]
 mod tests;
 mod writes;
@@ -195,6 +198,26 @@ impl SharedHoldCache {
         answer
     }
 
+    /// Returns all spans of a small file whose contents are about to be read, if they are cached. The blocks
+    /// may have moved since. After a few misses, the spans of other small files are prefetched.
+    pub fn spans(&mut self, file: InodeId, now: Duration) -> Option<Vec<pb::Span>> {
+        // Leave a quarter of the memory to new names, because a full cache drops all spans.
+        let may_prefetch = self.bytes() < self.bytes_max / 4 * 3;
+        let reader = self.readers.get_mut(&file.shard()).filter(|reader| reader.is_trusted(now))?;
+        if may_prefetch && reader.known.lacking_spans(file).is_some() {
+            reader.known.spans.miss(file);
+            self.has_new_jobs |= reader.wants_to_read();
+        }
+        reader.known.spans.get(file)
+    }
+
+    /// Drops the cached spans of a file, because a read did not find the blocks that they name.
+    pub fn forget_spans(&mut self, file: InodeId) {
+        if let Some(reader) = self.readers.get_mut(&file.shard()) {
+            reader.known.spans.remove(file);
+        }
+    }
+
     /// Returns whether reads of `directory` are currently cached.
     pub fn holds(&self, directory: InodeId, now: Duration) -> bool {
         let reader = self.readers.get(&directory.shard());
@@ -247,6 +270,10 @@ impl SharedHoldCache {
         self.has_new_jobs |= wants_to_read;
         if is_crowded {
             self.evict(Some(asked.shard));
+        }
+        // Drop spans before names, because they are of no use without the names.
+        if self.bytes() > self.bytes_max {
+            self.readers.values_mut().for_each(|reader| reader.known.spans.clear());
         }
         if self.bytes() > self.bytes_max {
             self.evict(None);
@@ -346,6 +373,7 @@ impl SharedHoldCache {
     pub fn jobs(&mut self, now: Duration) -> Vec<Job> {
         let mut unused = Vec::new();
         for (&shard, reader) in &mut self.readers {
+            reader.known.spans.expire(now);
             if reader.is_unused(self.reads_before, now) {
                 unused.push(shard);
             }

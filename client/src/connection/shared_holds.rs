@@ -43,7 +43,8 @@ impl Client {
     /// Makes this client cache the names and attributes of directories that it reads often, and serve
     /// lookups, `stat` and listings in them from memory. The results are never stale, because a client that
     /// changes such a directory first waits until this client has dropped its copy. That takes milliseconds,
-    /// or up to 5 s if this process dies or hangs. The cache uses up to 128 MiB.
+    /// or up to 5 s if this process dies or hangs. Once a few small files have been read, the client also
+    /// prefetches where the other small files are stored. The cache uses up to 128 MiB.
     ///
     /// `holder` is a human-readable name for this client. Call [`Client::end_shared_holds`] before the
     /// program exits. Only the first call has an effect, and nothing is cached while any host runs 0.3.0 or
@@ -189,6 +190,21 @@ impl ClientShared {
             sharing
                 .and_then(|sharing| Some((sharing, sharing.with(|holds| holds.begin_write(shard, write))?))),
         )
+    }
+
+    /// Returns the prefetched spans of a small file whose contents are about to be read. Spans whose access
+    /// tickets were evicted are not returned, because the block services would refuse the fetches.
+    pub fn cached_spans(&self, file: InodeId) -> Option<Vec<pb::Span>> {
+        let spans = self.sharing()?.with(|holds| holds.spans(file, boot_time()))?;
+        let blocks = spans.iter().flat_map(|span| &span.blocks).flat_map(|stored| &stored.blocks);
+        self.tickets.suffice_for(blocks.map(|block| block.block)).then_some(spans)
+    }
+
+    /// Makes the next read of a file request its spans from the shard.
+    pub fn forget_spans(&self, file: InodeId) {
+        if let Some(sharing) = self.sharing() {
+            sharing.with(|holds| holds.forget_spans(file));
+        }
     }
 
     /// Forces the next `stat` of an inode to go to its shard, because read delegations do not cover the list

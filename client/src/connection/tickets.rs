@@ -17,6 +17,8 @@ const RECENT: usize = 1 << 17;
 #[derive(Debug, Default)]
 pub(crate) struct TicketCache {
     is_used: AtomicBool,
+    /// Whether a ticket for a block was ever received. A user who may read the whole cluster gets none.
+    needs_block_tickets: AtomicBool,
     /// Two generations of cached ticket seals: first those that were recently received or used, then the
     /// older ones.
     seals: Mutex<[HashMap<Subject, TicketSeal>; 2]>,
@@ -40,6 +42,9 @@ impl TicketCache {
     pub fn add(&self, tickets: Vec<pb::Ticket>) {
         if !tickets.is_empty() {
             let mut seals = self.seals.lock();
+            if tickets.iter().any(|ticket| ticket.kind() == pb::TicketKind::TicketBlock) {
+                self.needs_block_tickets.store(true, Ordering::Release);
+            }
             for ticket in tickets {
                 keep(
                     &mut seals,
@@ -67,5 +72,28 @@ impl TicketCache {
 
     pub fn for_blocks(&self, blocks: impl IntoIterator<Item = u64>) -> Vec<pb::Ticket> {
         self.show(|| blocks.into_iter().map(|block| (pb::TicketKind::TicketBlock, block)))
+    }
+
+    /// Returns whether the cache has the tickets that this client needs to fetch `blocks`.
+    pub fn suffice_for(&self, blocks: impl Iterator<Item = u64> + Clone) -> bool {
+        !self.needs_block_tickets.load(Ordering::Acquire)
+            || self.for_blocks(blocks.clone()).len() == blocks.count()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn block_tickets_are_needed_only_by_a_client_that_receives_them() {
+        let ticket =
+            |kind: pb::TicketKind, subject| pb::Ticket { kind: kind.into(), subject, seal: 1, area: 0 };
+        let tickets = TicketCache::default();
+        tickets.add(vec![ticket(pb::TicketKind::TicketIdentity, 1)]);
+        assert!(tickets.suffice_for(1..3));
+        tickets.add(vec![ticket(pb::TicketKind::TicketBlock, 1)]);
+        assert!(tickets.suffice_for(1..2));
+        assert!(!tickets.suffice_for(1..3));
     }
 }

@@ -106,6 +106,30 @@ impl Resolver {
         self.ask(|catalog| catalog.extents(&ranges, limit)).await
     }
 
+    /// Returns the first extents of ranges that are about to be read. Unlike [`Resolver::extents`], this uses
+    /// the spans that were prefetched under a read delegation, whose blocks may have moved.
+    pub async fn extents_to_read(
+        &self,
+        ranges: &[(InodeId, Range<u64>)],
+        limit: usize,
+    ) -> Result<Vec<Extent>> {
+        self.ask(|catalog| {
+            let extents = catalog.extents(ranges, limit);
+            if let Err(Lack::Needs(needs)) = &extents
+                && let [Need::Spans { file, .. }] = needs[..]
+                && self.reading.uses_cache
+                && let Some(spans) = self.reading.client.shared.cached_spans(file)
+            {
+                // If the catalog rejects the spans, the second query reports what must be requested.
+                let _rejected =
+                    catalog.add_spans(file, 0, pb::GetSpansReply { spans, more: false, own_size: None });
+                return catalog.extents(ranges, limit);
+            }
+            extents
+        })
+        .await
+    }
+
     /// The CRC of the first `length` bytes of the open file.
     pub async fn sum(&self, length: u64) -> Result<Crc> {
         self.ask(|catalog| catalog.sum(self.reading.file, length)).await
@@ -164,8 +188,7 @@ impl Resolver {
         Box::pin(async move {
             let mut moves = 0;
             loop {
-                let mut extents =
-                    self.ask(|catalog| catalog.extents(ranges.make_contiguous(), EXTENTS_MAX)).await?;
+                let mut extents = self.extents_to_read(ranges.make_contiguous(), EXTENTS_MAX).await?;
                 shorten(&mut extents, bytes_max);
                 match self.fetch(&extents).await {
                     Ok(chunks) => {

@@ -213,6 +213,7 @@ impl SpanReader {
     /// Fails if the cluster no longer admits this client, in which case no block service would reply either.
     async fn check_if_moved(&self, span: &StoredSpan, missing: &[BadBlock]) -> Result<bool> {
         let Body::Blocks { blocks, .. } = &span.body else { return Ok(false) };
+        self.client.shared.forget_spans(self.file);
         let page = match self.client.span_page(self.file, span.offset).await {
             Ok(page) => page.spans,
             // Treat the span as moved. The caller then rereads the shared ranges that refer to this source

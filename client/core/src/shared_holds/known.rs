@@ -16,6 +16,7 @@ use eggs_proto::pb::shard_request::Op;
 use eggs_proto::{InodeId, Message, ShardId, pb};
 
 use super::changes::{LeaseSequence, Place, SharedHoldChanges};
+use super::spans::{self, SpanCache};
 
 /// Approximate memory use of a cached directory (`DIRECTORY_BYTES`) and of a cached name (`NAME_BYTES`),
 /// excluding the bytes of names and attributes.
@@ -34,6 +35,8 @@ const LISTED_MAX: usize = 1 << 18;
 /// Number of consecutive names to examine after a cache miss. Names that this client has changed are listed
 /// again if the state of at least [`MISSES_FOR_A_PAGE`] of them is unknown.
 const NEIGHBOURS: usize = 32;
+/// Number of files on each side of a missed file that are examined for a batch of spans.
+const SPAN_NEIGHBOURS: usize = 1024;
 /// Maximum number of directories that wait for a listing page, that wait for a read delegation (hold), or
 /// whose rejected delegation request is remembered.
 const PREFETCHES_MAX: usize = 1024;
@@ -157,6 +160,8 @@ pub(super) struct SharedNameCache {
     pub directories: BTreeMap<InodeId, SharedDirectory>,
     /// Maps each file with a cached directory entry to its directory and name.
     pub files: BTreeMap<InodeId, Place>,
+    /// The spans of some of the `files`.
+    pub spans: SpanCache,
     pub changes: SharedHoldChanges,
     /// Sum of `bytes` over all directories.
     bytes: usize,
@@ -176,6 +181,7 @@ impl SharedNameCache {
             shard,
             directories: BTreeMap::new(),
             files: BTreeMap::new(),
+            spans: SpanCache::default(),
             changes: SharedHoldChanges::default(),
             bytes: 0,
             unwanted: BTreeSet::new(),
@@ -186,7 +192,7 @@ impl SharedNameCache {
     }
 
     pub fn bytes(&self) -> usize {
-        self.bytes
+        self.bytes + self.spans.bytes()
     }
 
     pub fn grant(&mut self, inode: InodeId, now: Duration) {
@@ -248,6 +254,7 @@ impl SharedNameCache {
             && self.files.get(&edge.target).is_some_and(|place| place.0 == directory && place.1 == *name)
         {
             self.files.remove(&edge.target);
+            self.spans.remove(edge.target);
         }
     }
 
@@ -269,7 +276,10 @@ impl SharedNameCache {
         if needs_entry {
             directory.names.insert(key.clone(), new);
         }
-        if let Some((_, old)) = &old {
+        // A name that is listed again keeps the spans of its file.
+        let is_same_file =
+            |old: &SharedName| matches!(old, SharedName::Present(edge) if Some(edge.target) == file);
+        if let Some((_, old)) = old.as_ref().filter(|(_, old)| !is_same_file(old)) {
             self.unindex(inode, name, old);
         }
         if let Some(file) = file.filter(|it| it.shard() == self.shard && !it.is_directory()) {
@@ -376,8 +386,24 @@ impl SharedNameCache {
         }
     }
 
+    /// Returns the attributes of a file, if its name is cached and its spans could be prefetched.
+    pub fn lacking_spans(&self, file: InodeId) -> Option<pb::Attributes> {
+        let (directory, name) = self.files.get(&file).filter(|_| !self.spans.was_fetched(file))?;
+        self.edge(*directory, name)?.attributes.as_ref()?.unpack().filter(spans::is_small)
+    }
+
+    /// Returns a request for the spans of the files around the last missed file. The files are taken in inode
+    /// order from all directories, so that many small directories need no more requests than a large one.
+    fn next_spans(&mut self) -> Option<Op> {
+        let missed = self.spans.wanted_near.take()?;
+        let later = self.files.range(missed..).take(SPAN_NEIGHBOURS);
+        let earlier = self.files.range(..missed).rev().take(SPAN_NEIGHBOURS);
+        let inodes = spans::batch(later.chain(earlier).filter_map(|(&file, _)| self.lacking_spans(file)));
+        (!inodes.is_empty()).then_some(Op::OpenMany(pb::OpenMany { inodes }))
+    }
+
     pub fn has_prefetches(&self) -> bool {
-        !self.wanted_pages.is_empty() || !self.wanted_holds.is_empty()
+        !self.wanted_pages.is_empty() || !self.wanted_holds.is_empty() || self.spans.wanted_near.is_some()
     }
 
     /// Returns the next background read to send. Listing pages come first, because programs are currently
@@ -408,7 +434,10 @@ impl SharedNameCache {
                 inodes.push(inode.0);
             }
         }
+        if inodes.is_empty() {
+            return self.next_spans();
+        }
         // `OpenMany` returns the attributes of many directories in one request.
-        (!inodes.is_empty()).then_some(Op::OpenMany(pb::OpenMany { inodes }))
+        Some(Op::OpenMany(pb::OpenMany { inodes }))
     }
 }

@@ -45,9 +45,13 @@ impl SharedNameCache {
         }
         match (op, reply) {
             (Op::Stat(_), Reply::Stat(reply)) => self.learn_attributes(&sight, reply.attributes.as_ref()),
-            (Op::OpenMany(_), Reply::OpenMany(reply)) => {
-                for opened in &reply.inodes {
-                    self.learn_attributes(&sight, opened.attributes.as_ref());
+            (Op::OpenMany(many), Reply::OpenMany(reply)) => {
+                for (&inode, opened) in many.inodes.iter().zip(&reply.inodes) {
+                    if self.files.contains_key(&InodeId(inode)) {
+                        self.spans.insert(InodeId(inode), opened, now);
+                    } else {
+                        self.learn_attributes(&sight, opened.attributes.as_ref());
+                    }
                 }
             }
             (Op::Walk(walk), Reply::Walk(reply)) => {

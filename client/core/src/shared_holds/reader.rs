@@ -115,8 +115,8 @@ impl ShardReader {
         !self.is_reading && self.known.has_prefetches()
     }
 
-    /// Returns a background read that lists a directory or requests read delegations on directories. Only one
-    /// such read runs at a time.
+    /// Returns a background read that lists a directory, requests read delegations on directories, or
+    /// fetches spans. Only one such read runs at a time.
     pub fn read_job(&mut self, now: Duration) -> Option<Job> {
         if self.is_reading {
             return None;

@@ -30,6 +30,11 @@ fn walk(n: u64) -> Op {
     })
 }
 
+/// Returns a span that differs from the spans of all other files.
+fn span(file: InodeId) -> pb::Span {
+    pb::Span { crc: file.0 as u32 ^ (file.0 >> 32) as u32, ..Default::default() }
+}
+
 fn list() -> Op {
     Op::List(pb::List { directory: top().0, want_attributes: true, ..Default::default() })
 }
@@ -51,6 +56,8 @@ struct World {
     holds: SharedHoldCache,
     now: Duration,
     names: BTreeMap<Bytes, InodeId>,
+    /// The size of every file.
+    size: u64,
     session: u64,
     /// The renewal request that the leader has not replied to yet.
     kept: Option<Job>,
@@ -65,6 +72,7 @@ impl World {
             holds: SharedHoldCache::new("test".to_owned(), 7).with_limits(1, BYTES_MAX),
             now: Duration::from_secs(100),
             names: (0..count).map(|n| (name(n), file(n))).collect(),
+            size: 9,
             session: 1,
             kept: None,
             requests: 0,
@@ -77,8 +85,12 @@ impl World {
     }
 
     fn reply(&self, op: &Op) -> Reply {
-        let attributes =
-            |file: &InodeId| pb::Attributes { inode: file.0, home: top().0, size: 9, ..Default::default() };
+        let attributes = |file: &InodeId| pb::Attributes {
+            inode: file.0,
+            home: top().0,
+            size: self.size,
+            ..Default::default()
+        };
         match op {
             Op::Walk(walk) => {
                 let policies = Some(pb::Policies::default());
@@ -103,6 +115,15 @@ impl World {
                 let limit = if list.limit == 0 { 4096 } else { list.limit as usize };
                 let entries = rest.by_ref().take(limit).collect();
                 Reply::List(pb::ListReply { entries, more: rest.next().is_some(), ..Default::default() })
+            }
+            Op::OpenMany(many) => {
+                let open = |&file: &u64| pb::Opened {
+                    attributes: Some(attributes(&InodeId(file))),
+                    spans: vec![span(InodeId(file))],
+                    all_spans: true,
+                    ..Default::default()
+                };
+                Reply::OpenMany(pb::OpenManyReply { inodes: many.inodes.iter().map(open).collect() })
             }
             other => panic!("{other:?}"),
         }
@@ -169,6 +190,34 @@ impl World {
         }
         self.run_jobs();
         answer.is_some()
+    }
+
+    /// Creates a directory with `count` files of `size` bytes, and caches its listing.
+    fn listed(count: u64, size: u64) -> World {
+        let mut world = World { size, ..World::new(count) };
+        world.read(&list());
+        world.requests = 0;
+        world
+    }
+
+    /// Reads the contents of a file, and returns whether its spans were cached.
+    fn read_contents(&mut self, n: u64) -> bool {
+        let cached = self.holds.spans(file(n), self.now);
+        match &cached {
+            Some(spans) => assert_eq!(*spans, [span(file(n))]),
+            None => self.requests += 1,
+        }
+        self.run_jobs();
+        cached.is_some()
+    }
+
+    /// Reads the files `0..count` in a scattered order, and returns the number of requests.
+    fn read_all_contents(&mut self, count: u64) -> usize {
+        self.requests = 0;
+        for n in 0..count {
+            self.read_contents(n * 1531 % count);
+        }
+        self.requests
     }
 
     fn remove(&mut self, n: u64) {
@@ -255,4 +304,66 @@ fn directory_too_large_for_the_cache_is_released() {
     world.recall(Vec::new());
     let Op::AwaitRecall(renewal) = &world.kept.as_ref().unwrap().op else { panic!("it is a renewal") };
     assert_eq!(renewal.unwanted, [top().0]);
+}
+
+#[test]
+fn small_files_read_in_random_order_need_few_requests_for_spans() {
+    // Tiny files come in smaller batches, because their spans contain their bytes.
+    for (size, requests_max) in [(1 << 10, 70), (4 << 10, 270), (12 << 10, 70), (200 << 10, 70)] {
+        let mut world = World::listed(3000, size);
+        let requests = world.read_all_contents(3000);
+        assert!(requests <= requests_max, "{requests} for {size} bytes");
+    }
+}
+
+#[test]
+fn spans_are_prefetched_only_after_several_reads_of_small_files() {
+    let mut world = World::listed(100, 12 << 10);
+    world.read(&walk(0));
+    let (requests, bytes) = (world.requests, world.holds.bytes());
+    assert!((0..100).all(|n| world.read(&walk(n))) && world.read(&list()));
+    assert!((0..3).all(|n| !world.read_contents(n)));
+    assert_eq!((world.requests, world.holds.bytes()), (requests + 3, bytes));
+    assert!(!world.read_contents(3));
+    assert_eq!(world.read_all_contents(100), 0);
+
+    assert_eq!(World::listed(100, 2 << 20).read_all_contents(100), 100);
+}
+
+#[test]
+fn spans_are_dropped_with_their_name_or_when_stale_or_old() {
+    let mut world = World::listed(10, 9);
+    let names_bytes = world.holds.bytes();
+    world.read_all_contents(10);
+    world.send(&list(), |_| {});
+    assert_eq!(world.read_all_contents(10), 0);
+    assert!(world.holds.spans(file(1), world.now + READER_TRUST).is_none());
+
+    assert!(world.read(&list()), "the lease is in use");
+    world.holds.jobs(world.now + spans::KEPT_FOR);
+    assert_eq!(world.holds.bytes(), names_bytes);
+
+    let mut world = World::listed(10, 9);
+    world.read_all_contents(10);
+    world.holds.forget_spans(file(1));
+    world.remove(2);
+    assert_eq!([1, 2, 3].map(|n| world.read_contents(n)), [false, false, true]);
+    world.recall(vec![top().0]);
+    assert!(!world.read_contents(3));
+    assert_eq!(world.holds.bytes(), 0);
+}
+
+#[test]
+fn spans_use_only_the_memory_that_names_leave_free() {
+    let mut world = World::listed(3000, 9);
+    let names_bytes = world.holds.bytes();
+    world.holds.bytes_max = (names_bytes + 1000) / 3 * 4;
+    // One batch fits. The other files cost one request each, and cause no further batches.
+    let requests = world.read_all_contents(3000);
+    assert!((2700..2800).contains(&requests), "{requests}");
+
+    world.holds.bytes_max = names_bytes;
+    world.send(&list(), |_| {});
+    assert_eq!(world.holds.bytes(), names_bytes);
+    assert!(world.read(&list()));
 }

@@ -218,7 +218,10 @@ impl FileStream {
         let resolver = &self.open.resolver;
         let size = self.end;
         let wanted = self.window.min(SEGMENT_BYTES);
-        let first = resolver.extents(self.scheduled..size, 1).await?.swap_remove(0);
+        let first = resolver
+            .extents_to_read(&[(resolver.reading.file, self.scheduled..size)], 1)
+            .await?
+            .swap_remove(0);
         if first.length() < wanted && resolver.has_pieces().await? {
             // Fetch short shared ranges (pieces) together, because neighbouring ranges use the same cells.
             return Ok(wanted.min(size - self.scheduled));

@@ -1,10 +1,14 @@
 //! Tests that a client with read delegations sends no requests for an unchanged tree, and sees every change
 //! immediately (CL-50).
 
+use std::collections::BTreeSet;
+use std::fs;
 use std::time::Instant;
 
-use eggs_client::{AttributeChanges, Client, Durable, ListOptions, Replace};
-use eggs_tests::{TOO_LONG, Up, runtime, scratch, until_hard_links_are_allowed, until_upgraded};
+use eggs_client::{AttributeChanges, Client, Directory, Durable, FileReader, ListOptions, Login, Replace};
+use eggs_tests::{
+    TOO_LONG, Up, bytes, runtime, scratch, stored_blocks, until, until_hard_links_are_allowed, until_upgraded,
+};
 
 use crate::up::held::hold;
 
@@ -141,5 +145,85 @@ fn client_does_not_recall_its_own_write_delegation() {
         client.release_directories().await.unwrap();
         client.end_shared_holds().await;
     });
+    up.stop();
+}
+
+/// Returns the contents of a file that is inline, mirrored or striped.
+fn small_file(n: usize) -> Vec<u8> {
+    bytes([1 << 10, 12 << 10, 200 << 10][n % 3], n as u64)
+}
+
+/// Reads the files of a directory in a scattered order, and returns the number of requests to shards.
+async fn read_small_files(reader: &Client, directory: &Directory) -> u64 {
+    let before = reads(reader);
+    for n in (0..FILES).map(|n| n * 7 % FILES) {
+        let file = directory.open(n.to_string()).await.unwrap();
+        assert!(file.read_all(1 << 20).await.unwrap() == small_file(n), "{n}");
+    }
+    reads(reader) - before
+}
+
+fn blocks_on_disks(up: &Up) -> BTreeSet<u64> {
+    let disks = fs::read_dir(up.data().join("disks")).unwrap();
+    disks.flat_map(|disk| stored_blocks(&disk.unwrap().path())).map(|block| block.id).collect()
+}
+
+#[test]
+fn prefetched_spans_save_all_requests_and_respect_restripes_and_grants() {
+    let folder = scratch();
+    let up = Up::start_to_collect(&folder.path().join("data"));
+    let (ctl, runtime) = (up.ctl(), runtime());
+    let old_blocks = runtime.block_on(async {
+        let writer = up.client().await;
+        until_upgraded(&writer).await;
+        let directory = writer.make("/d").directory().await.unwrap();
+        let mut blocks = BTreeSet::new();
+        for n in 0..FILES {
+            let file = directory.make(n.to_string()).file(small_file(n)).await.unwrap();
+            let spans = writer.spans(file.inode).await.unwrap();
+            blocks.extend(
+                spans.iter().flat_map(|span| &span.blocks).flat_map(|it| &it.blocks).map(|it| it.block),
+            );
+        }
+        blocks
+    });
+    // Change the policy first, because that would recall the directory.
+    ctl.ok("policy set /d span=4K:inline,64M:3+2");
+    let login = Login::parse(&ctl.add_user("ann", "none")).unwrap();
+    ctl.ok("grant ann /d reader");
+    let reader = runtime.block_on(async {
+        let reader = Client::builder().login(login).connect().await.unwrap();
+        reader.share_directories("reader");
+        reader
+    });
+    // A user can hold only directories within their grants, so a path from the root always costs a request.
+    let directory = runtime.block_on(reader.directory("/d")).unwrap();
+    let until_no_requests = || {
+        runtime.block_on(async {
+            let began = Instant::now();
+            while read_small_files(&reader, &directory).await > 0 {
+                assert!(began.elapsed() < TOO_LONG, "reads still cost requests to shards");
+            }
+        });
+    };
+    until_no_requests();
+
+    let _job = ctl.run(["restripe", "/d", "--wait"]).code(0);
+    until("the old blocks are erased", TOO_LONG, || {
+        blocks_on_disks(&up).is_disjoint(&old_blocks).then_some(())
+    });
+    until_no_requests();
+
+    let unread = ["0", "1"].map(|name| {
+        until("an open from memory", TOO_LONG, || {
+            Some(runtime.block_on(directory.open(name)).unwrap()).filter(FileReader::is_from_memory)
+        })
+    });
+    ctl.ok("revoke ann /d");
+    until("the grant has ended", TOO_LONG, || runtime.block_on(directory.open("0")).err());
+    for file in unread {
+        assert!(runtime.block_on(file.read_all(1 << 20)).is_err());
+    }
+    runtime.block_on(reader.end_shared_holds());
     up.stop();
 }

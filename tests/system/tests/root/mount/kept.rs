@@ -1,16 +1,17 @@
 //! Tests of what a mount caches in memory and prefetches, measured by counting its requests.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, ErrorKind, Write as _};
+use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd as _;
-use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
 use eggs_tests::{
     MountedDirectory, TOO_LONG, Up, bytes, get, reserve_port, runtime, scratch, until, until_upgraded,
     write_private,
 };
+use rustix::fs::OFlags;
 
 use super::names;
 
@@ -18,6 +19,7 @@ const FILES: usize = 40;
 /// Metric series, each given as its name and a substring of its labels.
 const FETCHED: (&str, &str) = ("eggs_client_block_read_bytes_total", "");
 const SHARD_READS: (&str, &str) = ("eggs_client_requests_total", "shard_read");
+const FETCHES: (&str, &str) = ("eggs_client_requests_total", "block_fetch");
 const KERNEL_READS: (&str, &str) = ("eggs_mount_requests_total", "\"read\"");
 const AHEAD: (&str, &str) = ("eggs_mount_read_ahead_bytes_total", "");
 const AHEAD_USED: (&str, &str) = ("eggs_mount_read_ahead_hit_bytes_total", "");
@@ -129,6 +131,56 @@ fn sequential_reads_are_prefetched_and_history_is_fetched_once() {
         // A few requests remain, because `.eggs` itself is looked up in the present.
         assert!(fetched == 0 && reads < FILES / 4, "{fetched} bytes, {reads} requests");
     });
+}
+
+/// Reads a file in small steps, bypassing the kernel's cache.
+fn read_uncached(path: &Path) -> Vec<u8> {
+    let mut file =
+        OpenOptions::new().read(true).custom_flags(OFlags::DIRECT.bits().cast_signed()).open(path).unwrap();
+    let (mut contents, mut buffer) = (Vec::new(), vec![0; 16 << 10]);
+    while let length @ 1.. = file.read(&mut buffer).unwrap() {
+        contents.extend(&buffer[..length]);
+    }
+    contents
+}
+
+#[test]
+fn small_files_read_in_random_order_cost_one_round_of_fetches() {
+    const COUNT: usize = 10;
+    // An inline file has no blocks, a mirrored file needs one, and a striped file needs four concurrently.
+    const SIZES_AND_FETCHES: [(usize, usize); 3] = [(1 << 10, 0), (12 << 10, 1), (200 << 10, 4)];
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    runtime().block_on(async {
+        let client = up.client().await;
+        until_upgraded(&client).await;
+        client.make("/d").directory().await.unwrap();
+        for (size, _) in SIZES_AND_FETCHES {
+            let directory = client.make(format!("/d/{size}")).directory().await.unwrap();
+            for n in 0..COUNT {
+                directory.make(n.to_string()).file(bytes(size, n as u64)).await.unwrap();
+            }
+        }
+    });
+    let metrics = reserve_port();
+    let mount =
+        MountedDirectory::start(up.address(), &folder.path().join("m"), &["--metrics", &metrics.to_string()]);
+    for (size, fetches) in SIZES_AND_FETCHES {
+        let directory = mount.path().join(format!("d/{size}"));
+        assert_eq!(names(&directory).len(), COUNT);
+        let path = |n: usize| directory.join((n * 3 % COUNT).to_string());
+        let read = |n: usize| assert!(read_uncached(&path(n)) == bytes(size, (n * 3 % COUNT) as u64), "{n}");
+        // A burst of opens takes the read delegation, and a few reads start the prefetch of spans. A hedged
+        // fetch or a lease renewal can add to the counts of any single read.
+        until(&format!("a read of {size} bytes without a request to a shard"), TOO_LONG, || {
+            (0..5 * COUNT).for_each(|n| drop(File::open(path(n)).unwrap()));
+            (0..COUNT / 2).for_each(read);
+            let is_cheap = |n| count(metrics, [SHARD_READS, FETCHES], || read(n)) == [0, fetches];
+            (COUNT / 2..COUNT).any(is_cheap).then_some(())
+        });
+    }
+    mount.stop();
+    up.stop();
 }
 
 /// Reads `f` in an open directory, and lists the directory. Using the descriptor avoids path lookups that
