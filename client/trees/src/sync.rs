@@ -77,8 +77,8 @@ impl Trees {
     ///
     /// A local destination may treat several spellings as one name. An entry that the source has in another
     /// spelling is then renamed, and names of the source that collide are refused. Checksums are compared
-    /// after such a rename, and for files whose times the destination has rounded to seconds. If entries of a
-    /// source in the cluster are missed because they move during the sync, the source is compared again.
+    /// after such a rename, and for files whose times the destination has rounded to seconds. If entries are
+    /// missed because they move within the source during the sync, the source is compared again.
     pub fn sync<'a>(
         &'a self,
         source: &'a Location,
