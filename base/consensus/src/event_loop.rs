@@ -19,7 +19,7 @@ use crate::any_machine::AnyEffect;
 use crate::clock::Uptime;
 use crate::error::ConsensusError;
 use crate::event::Event;
-use crate::inbox::{InboxNotices, PeerMail};
+use crate::inbox::{InboxNotices, PeerMail, StandIn};
 use crate::labels::TurnMetrics;
 use crate::message::{Applied, ClientCall, InboxRequest, LogReader, PendingWrite, WriteAnswer};
 use crate::open::{FileReplicas, OpenedReplicas, finish_start};
@@ -32,6 +32,7 @@ use crate::workers::{self, APPLY};
 
 mod bulk;
 mod idle;
+mod interim;
 mod log_reads;
 mod log_space;
 mod patience;
@@ -42,8 +43,9 @@ mod writes;
 /// Maximum size of a sequence of commands that is applied on the consensus thread. Longer sequences go to a
 /// worker. Applying this many bytes takes about half a millisecond, ten times the round trip to a worker.
 const SHORT_RUN_BYTES: u64 = 8 << 10;
-/// Maximum bytes of peer messages that one event loop iteration processes. Together with the proposed
-/// commands they become one log write, which raft-engine limits to less than 2 GiB.
+/// Maximum bytes of peer messages that one event loop iteration and the interim turns before it process.
+/// Together with the proposed commands they become one log write, which raft-engine limits to less than 2
+/// GiB.
 const BYTES_PER_TURN: usize = 64 << 20;
 /// Interval for polling whether a snapshot received from another store has been installed.
 const INSTALL_PAUSE: Duration = Duration::from_millis(5);
@@ -75,7 +77,6 @@ struct PendingProposal {
 pub(crate) struct HalfTurn {
     begun: BegunTurn,
     started: Instant,
-    now: Now,
     answers: usize,
 }
 
@@ -99,6 +100,9 @@ pub(crate) struct EventLoop {
     /// Requests that were taken from the inbox but have not been handled yet.
     requests: VecDeque<InboxRequest>,
     mail: VecDeque<PeerMail>,
+    /// Bytes of the peer messages that were processed for the next log write.
+    mail_bytes: usize,
+    interim: interim::Interim,
     bulk: bulk::BulkWriteQueue<PendingWrite>,
     /// Requests for groups that are still starting.
     early: Vec<(GroupId, InboxRequest)>,
@@ -142,6 +146,8 @@ impl EventLoop {
             uptime: Uptime::start(),
             requests: VecDeque::new(),
             mail: VecDeque::new(),
+            mail_bytes: 0,
+            interim: interim::Interim::default(),
             bulk: bulk::BulkWriteQueue::new(workers::cores(), Instant::now()),
             early: Vec::new(),
             job_results: mpsc::channel(),
@@ -197,27 +203,34 @@ impl EventLoop {
         self.take_notices(notices)?;
         self.take_results()?;
         busy |= self.take_mail()?;
+        self.mail_bytes = 0;
         busy |= self.tick()?;
         busy |= self.take_requests();
         (busy || self.replicas.has_work()).then(|| self.begin_turn()).transpose()
     }
 
     /// Writes the entries of the current event loop iteration to the log. Meanwhile, callers may run reads,
-    /// as during a [wait](EventLoop::wait).
+    /// as during a [wait](EventLoop::wait), and the stand-in thread may run [interim turns](interim).
     pub(crate) fn write_log(self: Box<Self>, turn: &mut HalfTurn, idle: &IdleState) -> Option<Box<Self>> {
         if !turn.begun.has_writes() {
             return Some(self);
         }
         let log = Arc::clone(self.replicas.log());
         let shared = Arc::clone(&self.shared);
+        let stand_in = match (self.replicas.allows_interim_turns(), self.has_interim_work()) {
+            (false, _) => StandIn::Barred,
+            (true, false) => StandIn::OnInput,
+            (true, true) => StandIn::Needed,
+        };
         idle.leave(self);
-        shared.inbox.while_lent(|| turn.begun.write(&*log));
+        shared.inbox.while_lent(stand_in, || turn.begun.write(&*log));
         idle.take()
     }
 
     /// Completes the current iteration (turn) of the raft groups, if one was begun, and does the housekeeping
     /// that follows it.
     pub(crate) fn end_work(&mut self, turn: Option<HalfTurn>) -> Result<EventLoopAction, GroupError> {
+        self.interim.end()?;
         turn.map_or(Ok(()), |turn| self.end_turn(turn))?;
         self.replicas.state_mut().work(Instant::now()).map_err(store_error)?;
         self.follow_start();
@@ -356,12 +369,11 @@ impl EventLoop {
     /// Passes queued peer messages to the replicas, up to `BYTES_PER_TURN`. Returns whether there were any
     /// messages.
     fn take_mail(&mut self) -> Result<bool, GroupError> {
-        let mut bytes = 0;
         let some = !self.mail.is_empty();
-        while bytes < BYTES_PER_TURN
+        while self.mail_bytes < BYTES_PER_TURN
             && let Some(mail) = self.mail.pop_front()
         {
-            bytes += mail.bytes;
+            self.mail_bytes += mail.bytes;
             self.patience.note_mail(mail.from, mail.received_at);
             let came = Now {
                 monotonic: self.uptime.elapsed().saturating_sub(mail.received_at.elapsed()),
@@ -409,11 +421,12 @@ impl EventLoop {
         // These replies need not wait for this iteration's log write, because their commands were committed
         // earlier.
         self.deliver(early);
-        Ok(HalfTurn { begun, started, now, answers })
+        Ok(HalfTurn { begun, started, answers })
     }
 
     fn end_turn(&mut self, half: HalfTurn) -> Result<(), GroupError> {
-        let HalfTurn { begun, started, now, answers: early } = half;
+        let HalfTurn { begun, started, answers: early } = half;
+        let now = self.now();
         let turn = self.replicas.end_turn(begun, now, &mut sending(&mut self.outbox, &mut self.unsent))?;
         self.start_jobs()?;
         if let Some(error) = self.replicas.take_snapshot_failure() {

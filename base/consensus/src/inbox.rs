@@ -23,6 +23,14 @@ const REQUESTS_MAX: usize = 4096;
 /// several ticks in one wake-up.
 const NEAR: Duration = TICK.saturating_mul(3);
 
+/// The stand-in thread takes over once a log write has lasted this long. Requests wait for a faster write,
+/// because handling them in one batch afterwards takes less CPU.
+const STAND_IN_AFTER: Duration = Duration::from_millis(1);
+/// The stand-in thread stops once a log write has lasted this long. A leader with a hung disk can apply no
+/// writes, so it must fall silent for another store to be elected. Unit tests block a write for as long as
+/// they need.
+const STAND_IN_MAX: Duration = Duration::from_secs(if cfg!(test) { 3600 } else { 2 });
+
 /// A batch of messages from another store.
 pub(crate) struct PeerMail {
     pub(crate) from: StoreId,
@@ -39,6 +47,7 @@ pub(crate) struct PeerMail {
 pub(crate) struct Inbox {
     waiting: Mutex<InboxState>,
     wake: Condvar,
+    wake_stand_in: Condvar,
 }
 
 #[derive(Default)]
@@ -50,8 +59,36 @@ struct InboxState {
     until: Option<Instant>,
     /// Whether the consensus thread is writing the log, so that callers may borrow its state to run reads.
     is_lending: bool,
+    /// When the running log write began, if the stand-in thread may run interim turns during it.
+    write_began: Option<Instant>,
+    /// Whether the stand-in thread has seen the pending input, and will wake up by itself to handle it.
+    is_stand_in_due: bool,
     requests: VecDeque<InboxRequest>,
     notices: InboxNotices,
+}
+
+impl InboxState {
+    fn has_interim_input(&self) -> bool {
+        !self.requests.is_empty() || !self.notices.mail.is_empty() || self.notices.work
+    }
+
+    /// Returns when the stand-in thread should run its next turn, if at all. `until` is the time of that turn
+    /// if no input arrives.
+    fn stand_in_at(&self, now: Instant, until: Option<Instant>) -> Option<Instant> {
+        let began = self.write_began.filter(|&began| now < began + STAND_IN_MAX)?;
+        let wanted = if self.has_interim_input() { now } else { until? };
+        Some(wanted.max(began + STAND_IN_AFTER))
+    }
+}
+
+/// What the stand-in thread may do during a log write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum StandIn {
+    Barred,
+    /// The stand-in thread runs if input arrives.
+    OnInput,
+    /// The stand-in thread has work already.
+    Needed,
 }
 
 /// Everything in the inbox other than client requests.
@@ -105,7 +142,7 @@ impl Inbox {
         let can_wait = mail.batch.messages.is_empty();
         waiting.notices.mail.push(mail);
         let soon = || waiting.until.is_some_and(|until| until <= Instant::now() + NEAR);
-        if !(can_wait && soon()) {
+        if !(can_wait && soon()) || waiting.write_began.is_some() {
             self.wake(waiting);
         }
         true
@@ -135,20 +172,72 @@ impl Inbox {
         waiting.asleep || waiting.is_lending
     }
 
-    /// Runs `work`, which does not need the consensus thread's state. Meanwhile, callers may borrow that
-    /// state to run reads.
-    pub(crate) fn while_lent(&self, work: impl FnOnce()) {
-        self.waiting.lock().is_lending = true;
-        work();
-        self.waiting.lock().is_lending = false;
+    /// Runs a log write, which does not need the consensus thread's state. Meanwhile, callers may borrow that
+    /// state to run reads, and the stand-in thread to run interim turns.
+    pub(crate) fn while_lent(&self, stand_in: StandIn, write: impl FnOnce()) {
+        let mut waiting = self.waiting.lock();
+        waiting.is_lending = true;
+        waiting.write_began = (stand_in != StandIn::Barred).then(Instant::now);
+        waiting.notices.work |= stand_in == StandIn::Needed;
+        self.wake(waiting);
+        write();
+        let mut waiting = self.waiting.lock();
+        waiting.is_lending = false;
+        waiting.write_began = None;
     }
 
-    /// Wakes the thread only if it sleeps, because waking is a system call.
+    /// Returns whether a log write is running during which the stand-in thread may work.
+    #[cfg(test)]
+    pub(crate) fn allows_stand_in(&self) -> bool {
+        self.waiting.lock().write_began.is_some()
+    }
+
+    /// Keeps the stand-in thread from running again during the current log write.
+    pub(crate) fn bar_stand_in(&self) {
+        self.waiting.lock().write_began = None;
+    }
+
+    /// Blocks the stand-in thread until a slow log write is running, and either input has arrived or `until`
+    /// is reached. Returns false if the inbox is closed.
+    pub(crate) fn wait_to_stand_in(&self, until: Option<Instant>) -> bool {
+        let mut waiting = self.waiting.lock();
+        while !waiting.closed {
+            let now = Instant::now();
+            let at = waiting.stand_in_at(now, until);
+            waiting.is_stand_in_due = at.is_some() && waiting.has_interim_input();
+            match at {
+                Some(at) if at <= now => return true,
+                Some(at) => _ = self.wake_stand_in.wait_until(&mut waiting, at),
+                None => self.wake_stand_in.wait(&mut waiting),
+            }
+        }
+        false
+    }
+
+    /// Like [`Inbox::take`], but does not wait, and leaves the notices that an interim turn cannot handle.
+    pub(crate) fn take_interim(&self, requests: &mut VecDeque<InboxRequest>) -> InboxNotices {
+        let mut waiting = self.waiting.lock();
+        if requests.is_empty() {
+            std::mem::swap(requests, &mut waiting.requests);
+        }
+        waiting.notices.work = false;
+        let mail = std::mem::take(&mut waiting.notices.mail);
+        let unreachable = std::mem::take(&mut waiting.notices.unreachable);
+        InboxNotices { mail, unreachable, ..InboxNotices::default() }
+    }
+
+    /// Wakes a thread only if it sleeps, because waking is a system call.
     fn wake(&self, mut waiting: MutexGuard<'_, InboxState>) {
         let asleep = std::mem::take(&mut waiting.asleep);
+        let needs_stand_in =
+            waiting.write_began.is_some() && waiting.has_interim_input() && !waiting.is_stand_in_due;
+        waiting.is_stand_in_due |= needs_stand_in;
         drop(waiting);
         if asleep {
             self.wake.notify_one();
+        }
+        if needs_stand_in {
+            self.wake_stand_in.notify_one();
         }
     }
 
@@ -176,6 +265,7 @@ impl Inbox {
         waiting.closed = true;
         let dropped = (std::mem::take(&mut waiting.requests), std::mem::take(&mut waiting.notices));
         drop(waiting);
+        self.wake_stand_in.notify_one();
         drop(dropped);
     }
 }
@@ -219,6 +309,21 @@ mod tests {
         for (wait, messages) in [(Some(TICK), 1), (Some(FAR), 0), (Some(FAR), 1), (None, 0), (None, 1)] {
             assert!(wakes(wait, messages), "{wait:?} {messages}");
         }
+    }
+
+    #[test]
+    fn stand_in_runs_only_during_a_write_that_is_slow_but_not_hung() {
+        let began = Instant::now();
+        let slow = began + STAND_IN_AFTER;
+        let mut state = InboxState { write_began: Some(began), ..InboxState::default() };
+        assert_eq!(state.stand_in_at(slow, None), None);
+        assert_eq!(state.stand_in_at(slow, Some(slow + TICK)), Some(slow + TICK));
+        state.notices.mail.push(mail(0));
+        assert_eq!(state.stand_in_at(began, None), Some(slow));
+        assert_eq!(state.stand_in_at(slow + TICK, None), Some(slow + TICK));
+        assert_eq!(state.stand_in_at(began + STAND_IN_MAX, Some(slow)), None);
+        state.write_began = None;
+        assert_eq!(state.stand_in_at(slow, Some(slow)), None);
     }
 
     #[test]

@@ -59,6 +59,8 @@
 //! - **CS-12** While the thread pool reads, prepares or applies, the consensus thread does nothing else. All
 //!   writes of a group are handled by one thread of the pool, in order, and no read runs between the
 //!   preparation of a write and its proposal.
+//! - **CS-13** Only the consensus thread waits for the log's sync. A stand-in thread runs the turns during a
+//!   sync that is slow, for at most two seconds, so that a leader with a hung disk is still replaced.
 //!
 //! Items added to this crate after 0.3.0 are internal, unless `client/api.txt` lists them.
 

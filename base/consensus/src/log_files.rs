@@ -176,6 +176,12 @@ impl LogFiles {
         written.save(mark).and_then(|file| file.sync_all()).map_err(|error| self.io_failed(&error))
     }
 
+    /// Blocks all writes until the result is dropped.
+    #[cfg(test)]
+    pub(crate) fn block_writes(&self) -> impl Sized + '_ {
+        self.written.lock()
+    }
+
     /// Bytes written since the log was opened.
     pub(crate) fn written_bytes(&self) -> u64 {
         self.written_bytes.load(Ordering::Relaxed)

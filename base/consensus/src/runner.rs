@@ -1,4 +1,4 @@
-//! Starts and stops the consensus thread.
+//! Starts and stops the consensus thread, and the stand-in thread that replaces it during slow log writes.
 
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -90,12 +90,16 @@ fn spawn_any(
     let event_loop = Box::new(EventLoop::new(replicas, &space, Arc::clone(&shared), runtime, on_event));
     let idle = Arc::new(IdleState::new());
     let idle_state = Arc::clone(&idle);
-    let thread = std::thread::Builder::new()
-        .name(format!("{name}-consensus"))
+    let builder = move || std::thread::Builder::new().name(format!("{name}-consensus"));
+    let thread = builder()
         .spawn(move || {
-            let _closed = CloseAtEnd(closing);
-            let result =
-                run(event_loop, &idle, roles, &theirs, |rebuild| open_in_new_thread(&opener, rebuild));
+            let result = std::thread::scope(|scope| {
+                // Closing the inbox also ends the stand-in thread.
+                let _closed = CloseAtEnd(Arc::clone(&closing));
+                let stand_in = builder().spawn_scoped(scope, || idle.stand_in(&closing.inbox));
+                stand_in.map_err(|error| failed(no_thread(error).to_string()))?;
+                run(event_loop, &idle, roles, &theirs, |rebuild| open_in_new_thread(&opener, rebuild))
+            });
             if let Err(error) = &result {
                 tracing::error!(host = name, %error, "consensus stopped: storage failed");
             }
@@ -123,7 +127,6 @@ fn run(
             suspect(&space.directory);
         }
     };
-    let failed = |why: String| GroupError { group: GroupId(0), error: StorageError::new(why) };
     let gone = || failed("the state database is no longer available".to_owned());
     let mut is_stopping = false;
     let mut rebuild = false;
@@ -169,6 +172,10 @@ fn run(
     drop(pulse);
     event_loop.end();
     worked.and_then(|()| event_loop.close().inspect_err(distrust))
+}
+
+fn failed(why: String) -> GroupError {
+    GroupError { group: GroupId(0), error: StorageError::new(why) }
 }
 
 /// Opens the store in a fresh thread. A thread must read only one log ([`log_files`](crate::log_files)), and
@@ -218,5 +225,90 @@ impl Runner {
 impl Drop for Runner {
     fn drop(&mut self) {
         self.join();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use bytes::Bytes;
+    use eggs_machine::{Outcome, Table, TableError, Tx};
+    use eggs_proto::{SessionId, StoreId, Time};
+
+    use super::*;
+
+    const GROUP: GroupId = GroupId(1);
+    /// A timeout that only a failing test reaches.
+    const FAR: Duration = Duration::from_secs(60);
+
+    /// A state machine that stores the last command.
+    struct LastCommand;
+
+    impl Machine for LastCommand {
+        type Effect = ();
+
+        fn apply<T: Table + ?Sized>(
+            &self,
+            tx: &mut Tx<'_, T>,
+            _time: Time,
+            command: &[u8],
+        ) -> Result<Outcome<()>, TableError> {
+            tx.put(&b"row"[..], command.to_vec())?;
+            Ok(Outcome { reply: Bytes::new(), effects: Vec::new() })
+        }
+    }
+
+    /// Waits until `poll` returns a value.
+    async fn until<T>(mut poll: impl FnMut() -> Option<T>) -> T {
+        loop {
+            match poll() {
+                Some(value) => return value,
+                None => tokio::task::yield_now().await,
+            }
+        }
+    }
+
+    #[test]
+    fn read_is_answered_while_the_log_write_is_blocked() {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let _entered = runtime.enter();
+        let directory = tempfile::tempdir().unwrap();
+        let store = StoreId(7);
+        let options = Options {
+            name: "test",
+            directory: directory.path().to_owned(),
+            store,
+            lease: false,
+            snapshot_bytes_per_second: 1 << 20,
+        };
+        let (handle, runner) = spawn(&options, |_| Some(LastCommand), |_| {}).unwrap();
+        handle.found(vec![(GROUP, vec![store])]);
+        runtime.block_on(until(|| handle.leader(GROUP)));
+        let write = |sequence, command: &'static str| {
+            handle.write(GROUP, SessionId(1), sequence, move |_, _| Ok(Bytes::from(command)))
+        };
+        // Unlike a brief read, this read never runs on the caller's thread.
+        let read = || handle.read(vec![GROUP], |views, _| views.get(GROUP).unwrap().get(b"row").unwrap());
+        runtime.block_on(write(1, "old")).unwrap();
+
+        let log = runtime.block_on(until(|| handle.idle_state.log()));
+        let blocked = log.block_writes();
+        let mut writing = pin!(write(2, "new"));
+        let reading = async {
+            until(|| handle.shared.inbox.allows_stand_in().then_some(())).await;
+            read().await
+        };
+        let row = runtime.block_on(async {
+            tokio::select! {
+                _ = &mut writing => panic!("the write was answered before it was durable"),
+                row = tokio::time::timeout(FAR, reading) => row,
+            }
+        });
+        drop(blocked);
+        assert_eq!(row.expect("the read waits for the write").unwrap().unwrap(), "old");
+        runtime.block_on(writing).unwrap();
+        assert_eq!(runtime.block_on(read()).unwrap().unwrap(), "new");
+        runner.stop();
     }
 }

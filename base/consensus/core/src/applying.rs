@@ -130,8 +130,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
     }
 
     /// Submits the result of a background job that applied log entries. The next event loop iteration (turn)
-    /// stores the result and replies to the commands' callers. Must not be called between the two halves of a
-    /// turn.
+    /// stores the result and replies to the commands' callers. Between the two halves of a turn, this may be
+    /// called only directly before an [interim turn](Replicas::interim_turn).
     pub fn finish_job(&mut self, finished: FinishedJob<M::Effect>) {
         self.dirty.insert(finished.group);
         self.jobs.finished.push(finished);
@@ -169,10 +169,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
 
     /// Stores job results and applies committed entries for the groups that this store leads, unless the
     /// entries include a membership change. Runs in the first half of an event loop iteration (turn).
-    pub(crate) fn apply_led(
-        &mut self,
-        committed: &mut Vec<(GroupId, Vec<Entry>)>,
-    ) -> Result<Vec<Answer<M::Effect>>, GroupError> {
+    pub(crate) fn apply_led(&mut self) -> Result<Vec<Answer<M::Effect>>, GroupError> {
         self.jobs.turn_bytes = 0;
         let replicas = &self.replicas;
         let is_led = |id: GroupId| replicas.get(&id).is_some_and(GroupReplica::is_reported_leader);
@@ -180,7 +177,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         let is_awaited = |(id, entries): &mut (GroupId, Vec<Entry>)| {
             is_led(*id) && !entries.is_empty() && !entries.iter().any(changes_members)
         };
-        let decided: Vec<_> = committed.extract_if(.., is_awaited).collect();
+        let decided: Vec<_> = self.committed.extract_if(.., is_awaited).collect();
         self.apply(finished, decided.into_iter().collect())
     }
 
@@ -190,9 +187,9 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
     pub(crate) fn apply_rest(
         &mut self,
         groups: &BTreeSet<GroupId>,
-        committed: Vec<(GroupId, Vec<Entry>)>,
     ) -> Result<Vec<Answer<M::Effect>>, GroupError> {
         let finished = std::mem::take(&mut self.jobs.finished);
+        let committed = std::mem::take(&mut self.committed);
         let mut by_group: BTreeMap<GroupId, Vec<Entry>> = BTreeMap::new();
         for (id, entries) in committed.into_iter().filter(|(_, entries)| !entries.is_empty()) {
             by_group.entry(id).or_default().extend(entries);

@@ -9,11 +9,12 @@ use eggs_proto::StoreId;
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError as RaftStorageError};
 
+use crate::jobs::changes_members;
 use crate::membership::Membership;
 use crate::storage::{GroupId, LogState, LogStore, SnapshotMeta, StorageError};
 
 /// Limits for the entries that are cached in memory until they are applied. A group that lags further behind
-/// reads them from the log store again.
+/// reads them from the log store again. Entries that are not durable yet stay cached regardless.
 const CACHE_ENTRIES_MAX: usize = 4096;
 const CACHE_BYTES_MAX: usize = 2 << 20;
 
@@ -28,6 +29,9 @@ pub(crate) struct GroupLog<L> {
     last: u64,
     /// Term of the entry at `last`, kept here because raft panics if reading it fails.
     last_term: u64,
+    /// No entry after this index is a membership change.
+    last_change: u64,
+    /// The newest entries, ending at `last`.
     cache: VecDeque<Entry>,
     cache_bytes: usize,
     /// The snapshot that can be sent to a follower.
@@ -67,6 +71,7 @@ impl<L: LogStore> GroupLog<L> {
             before,
             last,
             last_term,
+            last_change: last,
             cache,
             cache_bytes: 0,
             snapshot,
@@ -83,6 +88,15 @@ impl<L: LogStore> GroupLog<L> {
 
     pub(crate) fn before_with_term(&self) -> (u64, u64) {
         self.before
+    }
+
+    pub(crate) fn last(&self) -> u64 {
+        self.last
+    }
+
+    /// Returns whether an entry after `index` may be a membership change.
+    pub(crate) fn may_change_members_after(&self, index: u64) -> bool {
+        self.last_change > index
     }
 
     pub(crate) fn hard(&self) -> &HardState {
@@ -115,23 +129,31 @@ impl<L: LogStore> GroupLog<L> {
         self.cache_bytes = 0;
         self.before = (index, term);
         (self.last, self.last_term) = (index, term);
+        self.last_change = index;
     }
 
-    /// Records that `entries` were written durably.
-    pub(crate) fn appended(&mut self, entries: Vec<Entry>) {
-        let Some(first) = entries.first().map(|entry| entry.index) else { return };
-        while let Some(replaced) = self.cache.pop_back_if(|entry| entry.index >= first) {
+    /// Adds entries that are about to be written. They replace all entries from their first index on.
+    pub(crate) fn append(&mut self, entries: &[Entry]) {
+        let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return };
+        while let Some(replaced) = self.cache.pop_back_if(|entry| entry.index >= first.index) {
             self.cache_bytes -= replaced.data.len();
         }
-        let last = &entries[entries.len() - 1];
         (self.last, self.last_term) = (last.index, last.term);
+        let change = entries.iter().rfind(|entry| changes_members(entry));
+        self.last_change = change.map_or(self.last_change.min(first.index - 1), |entry| entry.index);
         self.cache_bytes += entries.iter().map(|entry| entry.data.len()).sum::<usize>();
-        self.cache.extend(entries);
-        while self.cache.len() > CACHE_ENTRIES_MAX
-            || (self.cache_bytes > CACHE_BYTES_MAX && self.cache.len() > 1)
-        {
+        self.cache.extend(entries.iter().cloned());
+    }
+
+    /// Records that the entries up to `index` are durable, so that they may leave the cache.
+    pub(crate) fn synced(&mut self, index: u64) {
+        while self.cache.front().is_some_and(|entry| entry.index <= index) && self.is_cache_full() {
             self.forget_first();
         }
+    }
+
+    fn is_cache_full(&self) -> bool {
+        self.cache.len() > CACHE_ENTRIES_MAX || (self.cache_bytes > CACHE_BYTES_MAX && self.cache.len() > 1)
     }
 
     fn forget_first(&mut self) {
@@ -162,6 +184,27 @@ impl<L: LogStore> GroupLog<L> {
         let first = self.cache.front()?.index;
         self.cache.get(usize::try_from(index.checked_sub(first)?).ok()?)
     }
+
+    /// Reads durable entries from the log store.
+    fn stored(
+        &self,
+        low: u64,
+        high: u64,
+        max_bytes: u64,
+        context: &GetEntriesContext,
+    ) -> raft::Result<Vec<Entry>> {
+        self.store.entries(self.group, low, high, max_bytes).or_else(|error| {
+            self.failure.replace(Some(error));
+            // Raft accepts `LogTemporarilyUnavailable` only where it can wait, and panics elsewhere.
+            // Returning fewer entries than requested is always safe. The host sees the recorded read
+            // failure and stops before it acts on the incomplete result.
+            if context.can_async() {
+                Err(raft::Error::Store(RaftStorageError::LogTemporarilyUnavailable))
+            } else {
+                Ok(Vec::new())
+            }
+        })
+    }
 }
 
 impl<L: LogStore> Storage for GroupLog<L> {
@@ -183,26 +226,24 @@ impl<L: LogStore> Storage for GroupLog<L> {
             return Err(raft::Error::Store(RaftStorageError::Unavailable));
         }
         let max_bytes = max_size.into().unwrap_or(u64::MAX);
-        if self.cached(low).is_none() {
-            return self.store.entries(self.group, low, high, max_bytes).or_else(|error| {
-                self.failure.replace(Some(error));
-                // Raft accepts `LogTemporarilyUnavailable` only where it can wait, and panics elsewhere.
-                // Returning fewer entries than requested is always safe. The host sees the recorded read
-                // failure and stops before it acts on the incomplete result.
-                if context.can_async() {
-                    Err(raft::Error::Store(RaftStorageError::LogTemporarilyUnavailable))
-                } else {
-                    Ok(Vec::new())
-                }
-            });
+        // Read only the entries before the cache from the log store, which may not have the cached ones yet.
+        let stored_end = self.cache.front().map_or(high, |entry| entry.index.clamp(low, high.max(low)));
+        let mut entries = Vec::new();
+        if low < stored_end {
+            entries = self.stored(low, stored_end, max_bytes, &context)?;
+            if (entries.len() as u64) < stored_end - low {
+                return Ok(entries);
+            }
         }
-        let mut bytes = 0;
-        let cached = (low..high).map_while(|index| self.cached(index));
-        let fits = cached.enumerate().take_while(|(n, entry)| {
+        let mut bytes: u64 = entries.iter().map(|entry| entry.data.len() as u64).sum();
+        for entry in (stored_end..high).map_while(|index| self.cached(index)) {
             bytes += entry.data.len() as u64;
-            *n == 0 || bytes <= max_bytes
-        });
-        Ok(fits.map(|(_, entry)| entry.clone()).collect())
+            if bytes > max_bytes && !entries.is_empty() {
+                break;
+            }
+            entries.push(entry.clone());
+        }
+        Ok(entries)
     }
 
     fn term(&self, index: u64) -> raft::Result<u64> {

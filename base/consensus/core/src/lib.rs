@@ -6,6 +6,9 @@
 //! commit is fundamental to the design, not an optimisation. `Replicas` has no threads, clock or sockets: the
 //! I/O layer (`eggs-consensus`) and the simulation drive it through the traits in [`storage`].
 //!
+//! While the fsync runs, [`Replicas::interim_turn`] keeps answering heartbeats, confirming reads and applying
+//! entries.
+//!
 //! The snapshot files and the log are the source of truth. The state store holds only data derived from them.
 //!
 //! Invariants:
@@ -57,6 +60,9 @@
 //!   does not count as missing.
 //! - **CO-19** Leadership is never transferred to a store that lags in applying entries. While all other
 //!   voters of a group lag, its bulk writes are throttled.
+//! - **CO-20** Turns run during a log write only if that write just appends entries. They write nothing, and
+//!   leave out groups with a pending change of term, vote, members or snapshot. An entry is applied only
+//!   after it is durable locally, and election timers do not advance during a write.
 //!
 //! Items added to this crate after 0.3.0 are internal, unless `client/api.txt` lists them.
 
@@ -87,6 +93,7 @@ pub mod taking;
 mod ticks;
 mod transfers;
 mod turn;
+mod unsynced;
 mod wanted;
 
 pub use jobs::{ApplyJob, ApplyPool, FinishedJob};

@@ -50,8 +50,23 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
 
     /// Call this in place of a [tick](Replicas::tick) that is skipped. No timeouts advance, but the other
     /// stores still receive this store's heartbeats in time.
+    ///
+    /// All ticks during a log write must be skipped, because slow syncs delay votes for longer than an
+    /// election timeout. The leaders then send their groups' heartbeats too, so that they are not deposed.
     pub fn skip_tick(&mut self) {
         self.peers.hasten_heartbeats();
+        if !self.is_appending {
+            return;
+        }
+        for &id in &self.awake {
+            if let Some(replica) = self.replicas.get_mut(&id)
+                && replica.is_raft_leader()
+                && replica.only_appends()
+            {
+                replica.node.ping();
+                self.dirty.insert(id);
+            }
+        }
     }
 
     /// Notifies the local leaders that a message could not be sent to `store`.
@@ -193,6 +208,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
 
     /// Advances time by one tick. Call this once per [`TICK`](crate::TICK).
     pub fn tick(&mut self) -> Result<(), GroupError> {
+        assert!(!self.is_appending, "a tick is delivered during a log write (CO-20)");
         self.ticks += 1;
         let fallen = self.peers.newly_silent(self.ticks, SILENT_TICKS);
         for store in fallen {

@@ -12,7 +12,7 @@ use raft::eraftpb::{self, ConfChangeType, ConfChangeV2, Entry, EntryType};
 use raft::{ProgressState, RawNode, StateRole, Storage as _};
 
 use crate::group_log::GroupLog;
-use crate::jobs::CommandRun;
+use crate::jobs::{CommandRun, changes_members};
 use crate::membership::Membership;
 use crate::peers::PeerTracker;
 use crate::replicas::{
@@ -20,6 +20,7 @@ use crate::replicas::{
     SNAPSHOT_LOG_BYTES_MIN, SNAPSHOT_LOG_FACTOR,
 };
 use crate::storage::{AppliedRow, GroupCommit, GroupId, LogChange, LogStore, SnapshotMeta, StorageError};
+use crate::unsynced::Unsynced;
 use crate::wanted::MembershipChange;
 
 /// A follower that lacks at most this many entries counts as caught up, because those entries are in flight.
@@ -65,6 +66,7 @@ pub(crate) struct GroupReplica<M, L: LogStore> {
     lost: Vec<ProposalId>,
     /// A change to the log as a whole, to be made by the next write.
     pub(crate) change: Option<LogChange>,
+    pub(crate) unsynced: Unsynced,
     /// Term and index that the log must reach before this replica may take part in elections (CO-8).
     pub(crate) floor: (u64, u64),
     /// The role (leader or follower) that was last reported to the host.
@@ -139,6 +141,7 @@ impl<M: Machine, L: LogStore> GroupReplica<M, L> {
             waiting: VecDeque::new(),
             lost: Vec::new(),
             change: None,
+            unsynced: Unsynced::default(),
             floor: (0, 0),
             role: Role::Follower { leader: None },
             reads: PendingReadRounds::default(),
@@ -578,6 +581,24 @@ impl<M: Machine, L: LogStore> GroupReplica<M, L> {
     }
 
     // ---- log ----
+
+    /// Returns whether this replica has nothing to persist but new commands at the end of its log, and has no
+    /// membership change to apply. Only such a replica takes part in turns during a log write (CO-20).
+    pub(crate) fn only_appends(&self) -> bool {
+        let raft = &self.node.raft;
+        let unstable = &raft.raft_log.unstable;
+        let log = self.node.store();
+        let keeps_vote = (raft.term, raft.vote) == (log.hard().term, log.hard().vote);
+        let keeps_log = self.change.is_none() && unstable.snapshot.is_none() && unstable.offset > log.last();
+        let keeps_members = !log.may_change_members_after(self.applied.index)
+            && !unstable.entries.iter().any(changes_members);
+        keeps_vote && keeps_log && keeps_members && !self.restoring
+    }
+
+    /// Returns whether the followers may know of committed entries that this leader has not applied.
+    pub(crate) fn is_behind_followers(&self) -> bool {
+        self.node.store().hard().commit > self.applied.index
+    }
 
     /// Proposes a membership change. Returns false if raft cannot accept one now.
     pub(crate) fn propose_change(&mut self, change: MembershipChange) -> bool {

@@ -11,6 +11,7 @@ use eggs_machine::Machine;
 use eggs_machine::group::Applied;
 use eggs_machine::hash::StateHash;
 use eggs_proto::{Message, SessionId, StoreId, Time, pb};
+use raft::eraftpb::Entry;
 
 use crate::applying::Jobs;
 use crate::held_logs::HeldLogs;
@@ -215,6 +216,12 @@ pub struct Replicas<M: Machine, L: LogStore, S: StateStore, P> {
     pub(crate) snapshots: P,
     /// Groups with work for the next event loop iteration (CO-5).
     pub(crate) dirty: BTreeSet<GroupId>,
+    /// Whether a log write has begun during which interim turns may run (CO-20).
+    pub(crate) is_appending: bool,
+    /// Groups with changes that wait for the running log write to end.
+    pub(crate) queued: BTreeSet<GroupId>,
+    /// Committed entries that raft has handed out, and that the rest of the turn applies.
+    pub(crate) committed: Vec<(GroupId, Vec<Entry>)>,
     /// Groups that are not idle, and whose raft timers therefore advance with each tick (CO-5).
     pub(crate) awake: BTreeSet<GroupId>,
     /// Groups whose membership or leader may differ from the desired one.
@@ -285,6 +292,9 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             state,
             snapshots,
             dirty: BTreeSet::new(),
+            is_appending: false,
+            queued: BTreeSet::new(),
+            committed: Vec::new(),
             awake: BTreeSet::new(),
             unsettled: BTreeSet::new(),
             wanted: BTreeMap::new(),
@@ -445,7 +455,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
     /// Returns whether any log entries are waiting to be persisted or applied, in the event loop or by a
     /// background job. Work on snapshots does not count.
     pub fn has_entries(&self) -> bool {
-        !self.dirty.is_empty() || !self.jobs.is_empty()
+        !self.dirty.is_empty() || !self.jobs.is_empty() || self.is_appending
     }
 
     /// The state of a group; `None` if it has no replica here.
@@ -546,8 +556,9 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         if !replica.leads() {
             return Err(ProposeError::NotLeader);
         }
-        // Followers may already expose entries that a job is still applying here.
-        let is_leased = self.options.lease && replica.lease_holds(now.monotonic) && !self.jobs.is_behind(id);
+        // Followers may already expose entries that this store is still syncing, or that a job is applying.
+        let is_behind = replica.is_behind_followers() || self.jobs.is_behind(id);
+        let is_leased = self.options.lease && replica.lease_holds(now.monotonic) && !is_behind;
         if replica.is_alone() || is_leased {
             return Ok(Grant::Now);
         }
@@ -633,6 +644,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
 
     /// Removes a replica that is no longer a member of its group.
     pub(crate) fn remove(&mut self, id: GroupId) -> Result<(), StorageError> {
+        assert!(!self.is_appending, "a replica is removed during a log write (CO-20)");
         let Some(mut replica) = self.replicas.remove(&id) else { return Ok(()) };
         self.unreported.dropped.extend(replica.waiting.drain(..).map(|(_, _, proposal)| proposal));
         self.unreported.lost.extend(replica.take_lost_reads());

@@ -99,8 +99,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             self.restoring.remove(&id);
             return Ok(());
         };
-        if replica.node.has_ready() {
-            // Let raft first hand out the entries that were committed earlier.
+        if replica.node.has_ready() || replica.unsynced.is_queued() {
+            // First write the entries that arrived earlier, and let raft hand out the committed ones.
             self.dirty.insert(id);
             return Ok(());
         }

@@ -1,11 +1,13 @@
 //! Holds the state of the consensus thread while the thread is idle or is waiting for a log write.
 //!
 //! During that time, a brief read runs directly on the caller's thread. Waking the consensus thread and being
-//! woken by it would take several times as long as the read itself.
+//! woken by it would take several times as long as the read itself. During a slow log write, the stand-in
+//! thread borrows the state too.
 
 use parking_lot::Mutex;
 
 use super::EventLoop;
+use crate::inbox::Inbox;
 use crate::message::InboxRequest;
 
 /// The parked state of the consensus thread. Empty while the thread is awake. Reads change nothing, so the
@@ -22,7 +24,8 @@ impl IdleState {
         *self.0.lock() = Some(event_loop);
     }
 
-    /// Takes the state back when the consensus thread wakes up. Blocks until any running read has finished.
+    /// Takes the state back when the consensus thread wakes up. Blocks until a running read or interim turn
+    /// has finished.
     pub(crate) fn take(&self) -> Option<Box<EventLoop>> {
         self.0.lock().take()
     }
@@ -31,8 +34,27 @@ impl IdleState {
     /// the request as an error if the consensus thread is awake or another caller is reading.
     pub(crate) fn read(&self, request: InboxRequest) -> Result<bool, InboxRequest> {
         match self.0.try_lock().as_deref_mut() {
-            Some(Some(event_loop)) => Ok(event_loop.read_while_idle(request)),
-            Some(None) | None => Err(request),
+            Some(Some(event_loop)) if !event_loop.interim.has_failed() => {
+                Ok(event_loop.read_while_idle(request))
+            }
+            _ => Err(request),
         }
+    }
+
+    /// The main loop of the stand-in thread. Returns when the inbox is closed.
+    pub(crate) fn stand_in(&self, inbox: &Inbox) {
+        let mut until = None;
+        while inbox.wait_to_stand_in(until) {
+            let mut parked = self.0.lock();
+            // Take the state out, so that a panic drops it instead of leaving it half changed.
+            let mut event_loop = parked.take();
+            until = event_loop.as_mut().and_then(|event_loop| event_loop.stand_in());
+            *parked = event_loop;
+        }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn log(&self) -> Option<std::sync::Arc<crate::log_files::LogFiles>> {
+        self.0.lock().as_ref().map(|event_loop| std::sync::Arc::clone(event_loop.replicas.log()))
     }
 }

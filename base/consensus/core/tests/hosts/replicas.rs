@@ -7,6 +7,7 @@ mod members;
 mod reads;
 mod rest;
 mod restoring;
+mod syncs;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
