@@ -383,6 +383,8 @@ bugs! {
     RefitMakesExact = "refit-makes-exact", caught by Fitted, seed 1 of Drives;
     /// A cluster that is in doubt deletes old backups.
     ThinsInDoubt = "thins-in-doubt", caught by Places, seed 3 of Backups;
+    /// A follower acknowledges entries that arrive during a sync, although only the next sync covers them.
+    AckBeforeSync = "ack-before-sync", caught by Consensus, seed 1;
 }
 
 impl Bug {

@@ -208,6 +208,10 @@ pub struct Report {
     pub put_aside: usize,
     /// Logs that were opened although an earlier version had left gaps between their files.
     pub logs_with_gaps: u64,
+    /// Number of turns that ran during a log write.
+    pub interim_turns: u64,
+    /// Number of stores that crashed during a log write.
+    pub crashes_in_syncs: u64,
     /// Reads served locally (on a lease or by a group of one), and reads confirmed with the other replicas.
     pub reads: [u64; 2],
     /// Files compared byte for byte at the end.
@@ -473,6 +477,8 @@ fn run_world(seed: u64, options: &Options, trace: Trace) -> Result<Report, Vec<V
         membership_changes: oracle.membership_changes(),
         put_aside: world.put_aside(),
         logs_with_gaps: oracle.logs_with_gaps,
+        interim_turns: oracle.interim_turns,
+        crashes_in_syncs: oracle.crashes_in_syncs,
         reads: [oracle.reads_leased, oracle.reads_waited],
         ..world.report.clone()
     })

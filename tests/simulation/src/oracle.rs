@@ -42,6 +42,8 @@ pub(crate) struct Oracle {
     pub snapshots_sent: u64,
     pub reads_waited: u64,
     pub reads_leased: u64,
+    pub interim_turns: u64,
+    pub crashes_in_syncs: u64,
     /// Logs that were opened although files between others were missing.
     pub logs_with_gaps: u64,
     /// Counts of read delegation events, by kind.

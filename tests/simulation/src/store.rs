@@ -7,6 +7,7 @@ mod jobs;
 mod log_bugs;
 mod log_reads;
 mod space;
+mod syncs;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,8 +16,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use eggs_consensus_core::memory::{MemoryLog, MemorySnapshots, MemoryState};
 use eggs_consensus_core::{
-    Answer, ApplyJob, Grant, GroupId, Membership, Now, PeerBatch, Proposal, ProposalId, ProposeError,
-    ReadTicket, Replicas, Role, Ticks, Turn, Wanted,
+    Answer, ApplyJob, BegunTurn, Grant, GroupId, Membership, Now, PeerBatch, Proposal, ProposalId,
+    ProposeError, ReadTicket, Replicas, Role, Ticks, Turn, Wanted,
 };
 use eggs_machine::{Machine, MemoryTable, group};
 use eggs_proto::limits::LEVEL;
@@ -25,13 +26,14 @@ use eggs_proto::{SessionId, StoreId, Time, pb};
 use rand::{Rng, RngExt};
 
 use crate::bug::Bug;
-use crate::kernel::{Envelope, Kernel, NodeId, PeerEnvelope, Timer};
+use crate::kernel::{Envelope, Kernel, MICROSECOND, MILLISECOND, NodeId, PeerEnvelope, Timer};
 use crate::nodes::{Cluster, NodeContext, address, node_at, turn_delay};
 use crate::violation::Check;
 
 pub(crate) use crash::StateAfter;
 use crash::new_stores;
 use space::Space;
+use syncs::RunningWrite;
 
 type MemoryReplicas<M> = Replicas<M, MemoryLog, MemoryState, MemorySnapshots>;
 type MachineOf<M> = Arc<dyn Fn(GroupId) -> Option<M> + Send + Sync>;
@@ -49,6 +51,11 @@ pub(crate) struct Store<M: Machine> {
     /// outside its turns.
     has_workers: bool,
     jobs: Vec<ApplyJob<M, MemoryTable>>,
+    /// Whether, since its last start, the host's log writes take time, during which it runs interim turns.
+    pub has_slow_syncs: bool,
+    writing: Option<RunningWrite>,
+    /// Whether a turn has failed, after which the replicas must run no further turn.
+    has_failed: bool,
     pub clock: HybridClock,
     waiting: BTreeMap<ProposalId, Waiter>,
     log_readers: BTreeMap<ReadTicket, Waiter>,
@@ -118,6 +125,18 @@ pub(crate) struct TurnOutput<E> {
     pub roles: Vec<(GroupId, Role)>,
 }
 
+impl<E> TurnOutput<E> {
+    fn empty() -> Self {
+        TurnOutput {
+            answers: Vec::new(),
+            dropped: Vec::new(),
+            confirmed: Vec::new(),
+            lost: Vec::new(),
+            roles: Vec::new(),
+        }
+    }
+}
+
 /// The output of a turn before its log write, and the result of the rest of the turn.
 pub(crate) type TurnHalves<E> = (TurnOutput<E>, Result<TurnOutput<E>, String>);
 
@@ -139,6 +158,9 @@ impl<M: Machine + Clone + 'static> Store<M> {
             earlier: None,
             has_workers: false,
             jobs: Vec::new(),
+            has_slow_syncs: false,
+            writing: None,
+            has_failed: false,
             clock: HybridClock::default(),
             waiting: BTreeMap::new(),
             log_readers: BTreeMap::new(),
@@ -246,9 +268,15 @@ impl<M: Machine + Clone + 'static> Store<M> {
     /// Schedules a turn and the next tick, if the replicas need them.
     pub fn go_on(&mut self, kernel: &mut Kernel, me: &NodeContext) {
         let Some(replicas) = &self.replicas else { return };
-        if (replicas.has_work() || self.ticked || self.workers_are_busy()) && !self.turn_due {
+        let has_work = if self.writing.is_some() { replicas.has_interim_work() } else { replicas.has_work() };
+        if (has_work || self.ticked || self.workers_are_busy()) && !self.turn_due {
             self.turn_due = true;
-            let delay = turn_delay(kernel, me.id);
+            // A store with slow syncs waits for its disk during the write instead of before the turn.
+            let delay = if self.has_slow_syncs {
+                kernel.rng.random_range(30 * MICROSECOND..MILLISECOND)
+            } else {
+                turn_delay(kernel, me.id)
+            };
             me.timer(kernel, delay, Timer::Turn);
         }
         if !replicas.needs_ticks() {
@@ -283,17 +311,25 @@ impl<M: Machine + Clone + 'static> Store<M> {
         // The node's clock may be a nanosecond behind the timer.
         let now = Now { monotonic: me.now(kernel).monotonic.max(at), ..me.now(kernel) };
         self.rest(now)?;
+        self.tick_now(kernel, now.monotonic)?;
+        self.go_on(kernel, me);
+        Ok(())
+    }
+
+    fn tick_now(&mut self, kernel: &mut Kernel, now: Duration) -> Result<(), String> {
         if let Some(replicas) = &mut self.replicas {
-            if kernel.now < self.starved_until && kernel.chance(900) {
+            if let Some(write) = &mut self.writing {
+                write.is_tick_due = true;
+                replicas.skip_tick();
+            } else if kernel.now < self.starved_until && kernel.chance(900) {
                 replicas.skip_tick();
             } else {
                 replicas.tick().map_err(|error| error.to_string())?;
             }
         }
-        (self.ticks, self.timer_at) = (Ticks::new(now.monotonic), None);
+        (self.ticks, self.timer_at) = (Ticks::new(now), None);
         self.observe_logs(kernel);
         self.ticked = true;
-        self.go_on(kernel, me);
         Ok(())
     }
 
@@ -313,6 +349,9 @@ impl<M: Machine + Clone + 'static> Store<M> {
             return Ok(());
         }
         self.rest(now)?;
+        if self.bug == Some(Bug::AckBeforeSync) && self.writing.is_some() {
+            self.acknowledge_early(kernel, me, &envelope.batch);
+        }
         if let Some(replicas) = &mut self.replicas {
             replicas.receive(envelope.from_store, envelope.batch, now).map_err(|error| error.to_string())?;
         }
@@ -332,6 +371,10 @@ impl<M: Machine + Clone + 'static> Store<M> {
             if let Some(node) = node_at(&store.address) {
                 self.addresses.insert(StoreId(store.id), node);
             }
+        }
+        if let Some(write) = &mut self.writing {
+            write.map = Some(map.clone());
+            return Ok(());
         }
         let Some(replicas) = &mut self.replicas else { return Ok(()) };
         let ids = |ids: &[u64]| ids.iter().copied().map(StoreId).collect::<Vec<_>>();
@@ -438,10 +481,19 @@ impl<M: Machine + Clone + 'static> Store<M> {
     }
 
     /// Runs both halves of a turn, and returns the output from before the log write and the result of the
-    /// rest. Messages to other stores are sent, and answers are paired with their waiters.
+    /// rest. Messages to other stores are sent, and answers are paired with their waiters. If the log write
+    /// takes time, later calls run interim turns and then the second half.
     pub fn turn(&mut self, kernel: &mut Kernel, me: &NodeContext) -> Result<TurnHalves<M::Effect>, String> {
         (self.turn_due, self.ticked) = (false, false);
         self.rest(me.now(kernel))?;
+        if self.writing.is_some() {
+            let output = match self.writing.take_if(|write| write.ends_at <= kernel.now) {
+                Some(write) => self.end_write(kernel, me, write),
+                None => self.interim_turn(kernel, me),
+            };
+            self.go_on(kernel, me);
+            return Ok((TurnOutput::empty(), output));
+        }
         self.update_disk_space();
         self.free_space(kernel, me)?;
         self.run_workers(kernel);
@@ -451,11 +503,34 @@ impl<M: Machine + Clone + 'static> Store<M> {
         }
         let mut mail: Vec<(StoreId, PeerBatch)> = Vec::new();
         let begun = replicas.begin_turn(me.now(kernel), &mut |to, batch| mail.push((to, batch)));
-        let mut unsent = self.send(kernel, me, std::mem::take(&mut mail));
+        let allows_interim_turns = replicas.allows_interim_turns();
+        let unsent = self.send(kernel, me, mail);
         let (turn, begun) = begun.map_err(|error| error.to_string())?;
         let early = self.turned(kernel, me, turn)?;
+        let rest = if self.has_slow_syncs && allows_interim_turns {
+            self.report_unreachable(unsent);
+            self.write_later(kernel, me, begun);
+            Ok(TurnOutput::empty())
+        } else {
+            self.end_turn(kernel, me, begun, unsent)
+        };
+        self.go_on(kernel, me);
+        Ok((early, rest))
+    }
+
+    /// Writes the log and runs the second half of a turn. `unsent` lists the stores that the first half could
+    /// not reach.
+    fn end_turn(
+        &mut self,
+        kernel: &mut Kernel,
+        me: &NodeContext,
+        begun: BegunTurn,
+        mut unsent: Vec<StoreId>,
+    ) -> Result<TurnOutput<M::Effect>, String> {
         let Some(replicas) = &mut self.replicas else { return Err("is not open".to_owned()) };
+        let mut mail = Vec::new();
         let ended = replicas.end_turn(begun, me.now(kernel), &mut |to, batch| mail.push((to, batch)));
+        self.has_failed = ended.is_err();
         self.jobs.extend(replicas.take_jobs());
         let restored = replicas.state_mut().take_restored_rows();
         if restored > MemoryState::RESTORED_ROWS_MAX {
@@ -464,15 +539,15 @@ impl<M: Machine + Clone + 'static> Store<M> {
         }
         // Messages produced before a disk failure are still sent.
         unsent.extend(self.send(kernel, me, mail));
-        // Report unreachable stores only now, because Raft must not be called between the halves of a turn.
-        for store in unsent {
-            if let Some(replicas) = &mut self.replicas {
-                replicas.unreachable(store);
-            }
+        // Report unreachable stores only now, because not every turn lets Raft be called between its halves.
+        self.report_unreachable(unsent);
+        self.turned(kernel, me, ended.map_err(|error| error.to_string())?)
+    }
+
+    fn report_unreachable(&mut self, stores: Vec<StoreId>) {
+        if let Some(replicas) = &mut self.replicas {
+            stores.into_iter().for_each(|store| replicas.unreachable(store));
         }
-        let rest = ended.map_err(|error| error.to_string()).and_then(|turn| self.turned(kernel, me, turn));
-        self.go_on(kernel, me);
-        Ok((early, rest))
     }
 
     /// Sends the batches, and returns the stores that could not be reached.
@@ -480,6 +555,9 @@ impl<M: Machine + Clone + 'static> Store<M> {
         let mut unsent = Vec::new();
         for (to, batch) in mail {
             kernel.oracle.sends(self.id, &batch);
+            if self.has_slow_syncs {
+                self.check_acknowledgements(kernel, &batch);
+            }
             let node = self.addresses.get(&to).copied();
             if !node.is_some_and(|node| kernel.send_peer((me.id, self.id), (node, to), batch)) {
                 unsent.push(to);

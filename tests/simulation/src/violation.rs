@@ -15,7 +15,8 @@ pub enum Check {
     Daemons,
     /// Clients finish, and the cluster settles once the faults have ended.
     Progress,
-    /// Each term has at most one leader, and each index at most one committed entry (`oracle`).
+    /// Each term has at most one leader, and each index at most one committed entry (`oracle`). A store
+    /// acknowledges only durable entries (CO-1).
     Consensus,
     /// One turn of a store restores a bounded number of rows (CO-14).
     TurnSize,

@@ -40,9 +40,11 @@ fn on_all_cores<T>(items: impl Iterator<Item = T> + Send, each: impl Fn(T) + Syn
 #[test]
 fn basic_workloads_pass_all_checks() {
     use WorkloadKind::{Holds, Leases, Links, Loans, Locks, Names, Needs, Tiers};
+    let mut reports = Vec::new();
     for workload in [Names, Loans, Links, Leases, Locks, Holds, Tiers, Needs] {
-        run_seeds(&Options { workload, ..Options::default() }, &SEEDS);
+        reports.extend(run_seeds(&Options { workload, ..Options::default() }, &SEEDS));
     }
+    assert!(reports.iter().any(|report| report.interim_turns > 0 && report.crashes_in_syncs > 0));
 }
 
 #[test]
@@ -190,7 +192,7 @@ fn planted_bugs_are_caught() {
     let of_buckets = &[Bug::NamelessLenderLeftOut, Bug::RestripeWithinRound, Bug::ChangedFileIsNew];
     let stale_reads = &[Bug::WriteSkipsRecall, Bug::NewLeaderForgetsReaders, Bug::GrantInFlight];
     let of_janitor = &[Bug::RefitErasesNew, Bug::ThinsInDoubt, Bug::GateForgetsGarbage];
-    let always = early.chain(of_buckets).chain(stale_reads).chain(of_janitor);
+    let always = early.chain(of_buckets).chain(stale_reads).chain(of_janitor).chain(&[Bug::AckBeforeSync]);
     let bugs = Bug::ALL.iter().step_by(stride).chain(always).collect::<BTreeSet<_>>();
     on_all_cores(bugs.into_iter().copied(), |bug| match catch(bug) {
         Ok(seed) if seed == bug.seed() => {}

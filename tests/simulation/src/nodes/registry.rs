@@ -59,6 +59,8 @@ impl Registry {
     pub fn found(&mut self, kernel: &mut Kernel) -> Result<(), String> {
         const TURNS_MAX: usize = 100;
         self.store.open(kernel, &self.me)?;
+        // No time passes between the turns below.
+        self.store.has_slow_syncs = false;
         self.store.found_alone(GROUP)?;
         let cluster_id = Bytes::copy_from_slice(&self.cluster.id.0);
         let found = pb::FoundCluster {

@@ -47,8 +47,9 @@ impl<M: Machine + Clone + 'static> Store<M> {
     /// Opens the store from its log. If the log is damaged, the store is discarded and comes back empty with
     /// a new id.
     pub fn open(&mut self, kernel: &mut Kernel, me: &NodeContext) -> Result<(), String> {
-        // The seeds recorded for planted bugs come from runs without workers.
+        // The seeds recorded for planted bugs come from runs without workers and slow syncs.
         self.has_workers = self.bug.is_none() && kernel.chance(500);
+        self.has_slow_syncs = self.bug.map_or_else(|| kernel.chance(700), |bug| bug == Bug::AckBeforeSync);
         self.open_stores(kernel, me, self.is_of_shards())
     }
 
@@ -79,7 +80,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
             lease: self.lease,
             snapshot_bytes_per_second: SNAPSHOT_RATE,
         };
-        (self.turn_due, self.timer_at) = (false, None);
+        (self.turn_due, self.timer_at, self.has_failed) = (false, None, false);
         self.ticks = Ticks::new(me.now(kernel).monotonic);
         self.heartbeats.clear();
         self.clock = HybridClock::default();
@@ -136,7 +137,18 @@ impl<M: Machine + Clone + 'static> Store<M> {
         if self.spoiled && state_after == StateAfter::Closed {
             state_after = StateAfter::Kept;
         }
-        while state_after == StateAfter::Closed && replicas.has_entries() {
+        if let Some(mut write) = self.writing.take() {
+            if state_after != StateAfter::Closed {
+                kernel.oracle.crashes_in_syncs += 1;
+                // The write may have reached the disk, although the store never learned of it.
+                if kernel.chance(500) {
+                    write.begun.write(&**replicas.log());
+                }
+            } else if replicas.end_turn(write.begun, me.now(kernel), &mut |_, _| {}).is_err() {
+                state_after = StateAfter::Kept;
+            }
+        }
+        while state_after == StateAfter::Closed && !self.has_failed && replicas.has_entries() {
             jobs.extend(replicas.take_jobs());
             jobs.drain(..).for_each(|job| replicas.finish_job(job.run()));
             // A log failure during shutdown makes the shutdown unclean.
@@ -187,6 +199,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
         self.id = StoreId(kernel.rng.next_u64() | 1);
         (self.spoiled, self.earlier, self.replicas) = (false, None, None);
         self.jobs.clear();
+        self.writing = None;
         self.stores = Some(new_stores(self.bug));
     }
 

@@ -33,7 +33,9 @@ impl<M: Machine + Clone + 'static> Store<M> {
         kernel: &mut Kernel,
         me: &NodeContext,
     ) -> Result<Option<(Waiter, LogAnswer)>, String> {
-        let Some(replicas) = &mut self.replicas else { return Ok(None) };
+        let Some(replicas) = self.replicas.as_mut().filter(|_| self.writing.is_none()) else {
+            return Ok(None);
+        };
         let answer = replicas.answer_log_read(me.now(kernel)).map_err(|error| error.to_string())?;
         let Some(mut answer) = answer else { return Ok(None) };
         if self.bug == Some(Bug::UncommittedEntries) {
