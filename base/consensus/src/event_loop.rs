@@ -230,7 +230,11 @@ impl EventLoop {
     /// Completes the current iteration (turn) of the raft groups, if one was begun, and does the housekeeping
     /// that follows it.
     pub(crate) fn end_work(&mut self, turn: Option<HalfTurn>) -> Result<EventLoopAction, GroupError> {
-        self.interim.end()?;
+        let interim = self.interim.end();
+        // The error of the log write takes precedence, because it must stop the store.
+        if !turn.as_ref().is_some_and(|turn| turn.begun.has_failed()) {
+            interim?;
+        }
         turn.map_or(Ok(()), |turn| self.end_turn(turn))?;
         self.replicas.state_mut().work(Instant::now()).map_err(store_error)?;
         self.follow_start();

@@ -31,6 +31,10 @@ const STAND_IN_AFTER: Duration = Duration::from_millis(1);
 /// they need.
 const STAND_IN_MAX: Duration = Duration::from_secs(if cfg!(test) { 3600 } else { 2 });
 
+/// After a log write that has lasted this long, the next one has no stand-in. A leader whose syncs are all
+/// this slow then falls silent for an election timeout, and a store with a better disk replaces it.
+const WRITE_TOO_SLOW: Duration = Duration::from_secs(STAND_IN_MAX.as_secs() / 2);
+
 /// A batch of messages from another store.
 pub(crate) struct PeerMail {
     pub(crate) from: StoreId,
@@ -61,6 +65,8 @@ struct InboxState {
     is_lending: bool,
     /// When the running log write began, if the stand-in thread may run interim turns during it.
     write_began: Option<Instant>,
+    /// Whether the last log write has lasted longer than [`WRITE_TOO_SLOW`].
+    was_write_too_slow: bool,
     /// Whether the stand-in thread has seen the pending input, and will wake up by itself to handle it.
     is_stand_in_due: bool,
     requests: VecDeque<InboxRequest>,
@@ -177,12 +183,14 @@ impl Inbox {
     pub(crate) fn while_lent(&self, stand_in: StandIn, write: impl FnOnce()) {
         let mut waiting = self.waiting.lock();
         waiting.is_lending = true;
-        waiting.write_began = (stand_in != StandIn::Barred).then(Instant::now);
+        let began = Instant::now();
+        waiting.write_began = (stand_in != StandIn::Barred && !waiting.was_write_too_slow).then_some(began);
         waiting.notices.work |= stand_in == StandIn::Needed;
         self.wake(waiting);
         write();
         let mut waiting = self.waiting.lock();
         waiting.is_lending = false;
+        waiting.was_write_too_slow = began.elapsed() > WRITE_TOO_SLOW;
         waiting.write_began = None;
     }
 

@@ -41,6 +41,10 @@ impl BegunTurn {
         !self.writes.is_empty()
     }
 
+    pub fn has_failed(&self) -> bool {
+        matches!(self.written, Some(Err(_)))
+    }
+
     /// Performs the log write ahead of [`Replicas::end_turn`], which reports any failure. The replicas can be
     /// read in the meantime.
     pub fn write(&mut self, log: &impl LogStore) {
