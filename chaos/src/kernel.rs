@@ -515,7 +515,6 @@ impl fuser::Filesystem for ChaosFuse {
         start: u64,
         end: u64,
         kind: LockType,
-
         reply: ReplyLock,
     ) {
         let lock = self.lock(handle, owner, (start, end), kind, 0);

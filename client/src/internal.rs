@@ -28,9 +28,9 @@ pub struct MoveWithin {
 }
 
 impl Internal<'_> {
-    /// Returns whether this client has created a directory, and no other client has asked for it since.
-    pub fn is_own_directory(self, directory: InodeId) -> bool {
-        self.0.shared.is_own_directory(directory)
+    /// Records a use of a directory, and returns whether this client has created it and is its only user.
+    pub fn use_private_directory(self, directory: InodeId) -> bool {
+        self.0.shared.use_private_directory(directory)
     }
 }
 

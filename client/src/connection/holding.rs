@@ -258,12 +258,15 @@ impl ClientShared {
     /// Records that this client created the directory.
     pub fn note_own_directory(&self, directory: InodeId) {
         if let Some(holding) = self.holding() {
-            holding.state.lock().holds.note_own_directory(directory);
+            let holds = &mut holding.state.lock().holds;
+            holds.note_own_directory(directory);
+            holds.note_private_directory(directory, boot_time());
         }
     }
 
-    pub fn is_own_directory(&self, directory: InodeId) -> bool {
-        self.holding().is_some_and(|holding| holding.state.lock().holds.is_own_directory(directory))
+    pub fn use_private_directory(&self, directory: InodeId) -> bool {
+        let Some(holding) = self.holding() else { return false };
+        holding.state.lock().holds.use_private_directory(directory, boot_time())
     }
 
     /// Serves a read from this client's delegations (holds) if possible, and otherwise sends it to the shard.

@@ -210,10 +210,10 @@ impl RunningMount {
                 directory.make_directory(&place.name, attributes, more()).await?
             }
             New::File => {
-                let is_shared = || !Internal(&self.cluster.client).is_own_directory(place.directory);
+                let is_shared = || !Internal(&self.cluster.client).use_private_directory(place.directory);
                 let published = match opening.filter(Opening::changes) {
                     // If two hosts create the same name in a shared directory, one `open` must fail, even if
-                    // the write delegation expires. In this mount's own directories, the `close` fails.
+                    // the write delegation expires. In a private directory, the `close` fails instead.
                     Some(how) if how.new && is_shared() => new().placeholder().await?,
                     Some(_) => new().queued_placeholder().await?,
                     None => new().file("").await?,

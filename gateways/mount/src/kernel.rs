@@ -245,7 +245,6 @@ impl Filesystem for Kernel {
         header: &fuser::Request,
         ino: INodeNo,
         _: Option<FileHandle>,
-
         _: StatxMask,
         reply: ReplyStatx,
     ) {
@@ -488,7 +487,6 @@ impl Filesystem for Kernel {
         first: u64,
         last: u64,
         how: LockType,
-
         reply: ReplyLock,
     ) {
         let lock = KernelLockRequest { open: (ino, fh), owner, bytes: Some((first, last)), how, pid: 0 };

@@ -25,6 +25,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use eggs_client::AttributeChanges;
+use eggs_client::internal::Internal;
 use eggs_mount_core::attributes::{UNPUBLISHED, without_setid};
 use eggs_mount_core::file::handles::Opener;
 use eggs_mount_core::request::{NameInDir, Opening, Renaming, Writable};
@@ -141,7 +142,11 @@ impl RunningMount {
         let appends = how.append;
         let empties = how.empty;
         let creates = is_new && writes;
-        let opener = Opener { thread: how.thread, writes, appends, empties, creates, is_exclusive: how.new };
+        // In other directories, the cluster has already confirmed the name.
+        let is_private =
+            |place: &NameInDir| Internal(&self.cluster.client).use_private_directory(place.directory);
+        let is_claim_pending = creates && how.new && asked.place.as_ref().is_some_and(is_private);
+        let opener = Opener { thread: how.thread, writes, appends, empties, creates, is_claim_pending };
         let by_name = asked.place.is_some() && asked.found.attributes.inode != UNPUBLISHED;
         file.open(handle, opener, by_name).await?;
         if how.empty && !is_new {

@@ -18,6 +18,10 @@ const HOLDERS_MAX: usize = 32;
 /// Maximum number of directories that are remembered as created by this client. Beyond it, all are forgotten.
 const OWN_MAX: usize = 1 << 16;
 
+/// A new directory stays private while the client keeps creating files in it at most this far apart. During a
+/// longer pause it has no write delegation, so the client would not notice that others have begun to use it.
+const PRIVATE_PAUSE_MAX: Duration = Duration::from_secs(10);
+
 /// The directory, or group of directories, for which recent changes are counted to decide whether to request
 /// a write delegation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,11 +39,14 @@ pub(super) struct DirectoryActivity {
     changes: BTreeMap<ActivityKey, (u32, Duration)>,
     /// Directories that this client has created, and that no other client has requested.
     own: BTreeSet<InodeId>,
+    /// The own directories that are still private, each with the time of its last use.
+    private: BTreeMap<InodeId, Duration>,
 }
 
 impl DirectoryActivity {
     pub fn disown(&mut self, directory: InodeId) {
         self.own.remove(&directory);
+        self.private.remove(&directory);
     }
 
     /// Counts a change, and returns whether it is part of a burst.
@@ -68,14 +75,29 @@ impl Holds {
         own.insert(directory);
     }
 
-    /// Returns whether this client has created a directory, and no other client has asked for it since.
-    pub fn is_own_directory(&self, directory: InodeId) -> bool {
-        self.shared.activity.own.contains(&directory)
+    /// Records that this client has just created a directory, which no other client can be using yet.
+    pub fn note_private_directory(&mut self, directory: InodeId, now: Duration) {
+        let private = &mut self.shared.activity.private;
+        if private.len() >= OWN_MAX {
+            private.clear();
+        }
+        private.insert(directory, now);
+    }
+
+    /// Records a use of a directory, and returns whether it is private: this client has created it, has kept
+    /// using it since, and has not seen another client ask for it.
+    pub fn use_private_directory(&mut self, directory: InodeId, now: Duration) -> bool {
+        let used_at = self.shared.activity.private.get_mut(&directory);
+        let Some(used_at) = used_at.filter(|used_at| now <= **used_at + PRIVATE_PAUSE_MAX) else {
+            return false;
+        };
+        *used_at = now;
+        true
     }
 
     /// Returns the directories in which a write delegation (hold) would make changes like `op` faster.
     pub(super) fn worth_holding(&self, op: &Op) -> Vec<InodeId> {
-        let own = scope::worth_holding_if_own(op).filter(|&it| self.is_own_directory(it));
+        let own = scope::worth_holding_if_own(op).filter(|it| self.shared.activity.own.contains(it));
         scope::worth_holding(op, self.shared.defers).chain(own).collect()
     }
 
@@ -91,7 +113,7 @@ impl Holds {
         {
             return;
         }
-        let is_own = self.is_own_directory(directory);
+        let is_own = self.shared.activity.own.contains(&directory);
         let counted =
             if is_own { ActivityKey::OwnDirectories(shard) } else { ActivityKey::Directory(directory) };
         let is_busy = self.shared.activity.count(counted, now);
@@ -102,6 +124,27 @@ impl Holds {
             let shared = &mut self.shared;
             let holder = self.holders.entry(shard).or_insert_with(|| ShardHolder::new(shard, now, shared));
             holder.take(directory, now, shared);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use eggs_proto::InodeType;
+
+    use super::*;
+
+    #[test]
+    fn directory_is_private_until_a_pause_or_another_client() {
+        let [paused, shared, foreign] = [1, 2, 3].map(|n| InodeId::new(InodeType::Directory, ShardId(1), n));
+        let mut holds = Holds::new(String::new(), 1, false);
+        holds.note_private_directory(paused, Duration::ZERO);
+        holds.note_private_directory(shared, Duration::ZERO);
+        holds.shared.mark_contended(shared, Duration::ZERO);
+        assert!(!holds.use_private_directory(shared, Duration::ZERO));
+        assert!(!holds.use_private_directory(foreign, Duration::ZERO));
+        for (pauses, is_private) in [(1, true), (2, true), (4, false), (4, false)] {
+            assert_eq!(holds.use_private_directory(paused, pauses * PRIVATE_PAUSE_MAX), is_private);
         }
     }
 }

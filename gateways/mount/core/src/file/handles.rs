@@ -31,8 +31,8 @@ pub struct Opener {
     pub empties: bool,
     /// Whether this open created the file.
     pub creates: bool,
-    /// `O_EXCL`.
-    pub is_exclusive: bool,
+    /// Whether this open created the file with `O_EXCL` before the cluster had confirmed its name.
+    pub is_claim_pending: bool,
 }
 
 /// The information that the I/O shell must gather before it reports a close.

@@ -279,7 +279,7 @@ impl FileCore {
                     // A new file's placeholder entry is not recorded in history, so even a file that stays
                     // empty needs a published version.
                     self.is_new = true;
-                    self.is_claim_pending = opener.is_exclusive;
+                    self.is_claim_pending = opener.is_claim_pending;
                     self.layers.touch();
                 }
             }

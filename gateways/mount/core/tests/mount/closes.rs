@@ -247,7 +247,7 @@ fn closing_an_empty_exclusive_file_fails_if_another_host_has_had_its_name() {
     for conflict in [Event::Changed(None), changed(false)] {
         let mut core = FileCore::new(Some(version(1, 0)), RULES);
         let opener =
-            Opener { thread: 7, writes: true, creates: true, is_exclusive: true, ..Opener::default() };
+            Opener { thread: 7, writes: true, creates: true, is_claim_pending: true, ..Opener::default() };
         quietly(&mut core, Event::Opened { handle: FILE, opener });
         assert!(publishes(&close(&mut core, CLOSE, Closer::DONE)));
         assert!(core.step(conflict).contains(&Output::Reply { request: CLOSE, result: Err(Errno::STALE) }));

@@ -617,7 +617,7 @@ impl World {
         };
         let writes = creates || !self.random.one_in(5);
         let empties = writes && !creates && self.kind != Kind::Appending && self.random.one_in(3);
-        let opener = Opener { thread: 7, writes, appends, empties, creates, is_exclusive: false };
+        let opener = Opener { thread: 7, writes, appends, empties, creates, is_claim_pending: false };
         let id = HandleId(self.opened);
         let handle = Handle {
             id,
