@@ -95,7 +95,7 @@ bugs! {
     /// A log is rejected because it lacks files that an earlier version had purged.
     GapIsLoss = "gap-is-loss", caught by Daemons, seed 2;
     /// A log that has lost a file is opened as if an earlier version had purged it.
-    LossIsGap = "loss-is-gap", caught by Daemons, seed 2;
+    LossIsGap = "loss-is-gap", caught by Daemons, seed 1;
     /// A directory that was moved still says it belongs to its old parent.
     NoSetOwner = "no-set-owner", caught by Tree, seed 1;
     /// An exchange changes only one of its two names. The other name is unlocked unchanged.
@@ -219,7 +219,7 @@ bugs! {
     /// After a shard-local rmdir, the dead entry does not own the removed directory.
     RemovedUnowned = "removed-unowned", caught by Tree, seed 1;
     /// A shard-local rmdir removes a directory that has entries.
-    RemoveFilled = "remove-filled", caught by Tree, seed 1;
+    RemoveFilled = "remove-filled", caught by Tree, seed 9;
     /// A shard-local move changes the old name and the new name of a file one instant apart.
     MoveApart = "move-apart", caught by Tree, seed 1;
     /// The coordinator runs other transactions on a directory while it undeletes that directory.
@@ -293,7 +293,7 @@ bugs! {
     /// A dropped bucket copy is not listed for erasure.
     DropForgetsCopy = "drop-forgets-copy", caught by Tiers, seed 1 of Tiers;
     /// The blocks that a span had on disks before it spilled to the bucket are not listed for erasure.
-    SpillForgetsBlocks = "spill-forgets-blocks", caught by Blocks, seed 6 of Tiers;
+    SpillForgetsBlocks = "spill-forgets-blocks", caught by Blocks, seed 1 of Tiers;
     /// After a span has joined its file, the span's pending file still lists the blocks as garbage.
     JoinKeepsBlocks = "join-keeps-blocks", caught by Blocks, seed 1 of Wide;
     /// Totals are timestamped when they are sent, so old totals overwrite newer ones.
@@ -317,7 +317,7 @@ bugs! {
     /// A shard does not record that a program has a file open.
     ForgetUse = "forget-use", caught by Needs, seed 1 of Needs;
     /// A purge overlooks the old name of a file whose move has not finished.
-    OverlookMoves = "overlook-moves", caught by Needs, seed 1 of Needs;
+    OverlookMoves = "overlook-moves", caught by Needs, seed 2 of Needs;
     /// The collector removes former attributes that a snapshot needs.
     UnpinnedAttributes = "unpinned-attributes", caught by Needs, seed 2 of Needs;
     /// The coordinator sends `PurgeDeadEdge` without checking for locked snapshots.
