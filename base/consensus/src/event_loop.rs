@@ -526,7 +526,8 @@ impl EventLoop {
         let proposed = self.waiting.remove(&proposal)?;
         self.proposed_bytes -= proposed.bytes;
         if proposed.is_bulk {
-            self.bulk.answered(proposed.group, Instant::now());
+            let id = bulk::BulkWriteId { group: proposed.group, call: proposed.call };
+            self.bulk.answered(id, Instant::now());
         }
         Some(proposed)
     }

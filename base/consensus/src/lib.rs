@@ -55,7 +55,7 @@
 //! - **CS-10** The rows in a view of a group never change, regardless of what is applied or written after the
 //!   view was taken.
 //! - **CS-11** Bulk writes are proposed only while few other bulk writes are in flight, and their group's
-//!   changes fit into memory.
+//!   changes fit into memory. A retry is not proposed while its earlier attempt is in flight.
 //! - **CS-12** While the thread pool reads, prepares or applies, the consensus thread does nothing else. All
 //!   writes of a group are handled by one thread of the pool, in order, and no read runs between the
 //!   preparation of a write and its proposal.

@@ -7,6 +7,7 @@ use eggs_consensus_core::GroupId;
 use eggs_consensus_core::reads::Waiting;
 
 use super::EventLoop;
+use super::bulk::BulkWriteId;
 use super::reads::NewRead;
 use crate::error::ConsensusError;
 use crate::message::{InboxRequest, PendingWrite};
@@ -83,7 +84,8 @@ impl EventLoop {
         match message {
             InboxRequest::Write(write) if write.is_bulk && self.replicas.view(write.group).is_some() => {
                 let now = Instant::now();
-                if let Err(write) = self.bulk.push(write.group, write, now) {
+                let id = BulkWriteId { group: write.group, call: write.call };
+                if let Err(write) = self.bulk.push(id, write, now) {
                     self.reject_bulk_write(write, now);
                 }
             }

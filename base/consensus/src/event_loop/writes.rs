@@ -8,6 +8,7 @@ use eggs_consensus_core::{GroupId, Proposal, ProposalId, ProposeError};
 use eggs_machine::group;
 use eggs_proto::SessionId;
 
+use super::bulk::BulkWriteId;
 use super::{EventLoop, PendingProposal};
 use crate::clock::SharedClock;
 use crate::error::ConsensusError;
@@ -76,7 +77,7 @@ impl EventLoop {
             Ok(OfferOutcome::Proposed { proposal, bytes }) => {
                 self.proposed_bytes += bytes;
                 if waiting.is_bulk {
-                    self.bulk.proposed(waiting.group);
+                    self.bulk.proposed(BulkWriteId { group: waiting.group, call: waiting.call });
                 }
                 self.waiting.insert(proposal, PendingProposal { bytes, ..waiting });
                 return bytes;

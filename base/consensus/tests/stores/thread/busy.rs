@@ -1,6 +1,7 @@
 //! Tests that long commands and long reads delay only the requests that must be ordered after them.
 
 use std::sync::{Arc, Barrier};
+use std::time::Duration;
 
 use bytes::Bytes;
 use eggs_consensus::{Applied, ConsensusError, Event, GroupId, Handle, Role, Runner, spawn};
@@ -62,6 +63,26 @@ async fn bulk_writes_queue_up_and_small_requests_overtake_them() {
     drop(closed);
     assert!(writes.join_all().await.iter().all(|written| matches!(written, Ok(Applied::Reply(_)))));
     assert_eq!(row(&handle, 0).await.len(), 4 * LONG.len());
+    runner.stop();
+}
+
+#[tokio::test]
+#[expect(clippy::await_holding_lock, reason = "only the workers of the store wait for it")]
+async fn retry_of_a_bulk_write_in_flight_learns_that_the_store_is_overloaded() {
+    let directory = tempfile::tempdir().unwrap();
+    let gate = Arc::new(RwLock::new(()));
+    let (handle, runner) = start_gated(directory.path(), &gate).await;
+    let closed = gate.write();
+    let attempt = || {
+        let handle = handle.clone();
+        async move { handle.write_bulk(GroupId(0), SessionId(7), 1, |_, _| Ok(LONG.into())).await }
+    };
+    let mut attempts = tokio::task::JoinSet::from_iter([attempt(), attempt()]);
+    let answered = tokio::time::timeout(Duration::from_secs(60), attempts.join_next()).await;
+    drop(closed);
+    assert_eq!(answered.unwrap().unwrap().unwrap(), Err(ConsensusError::Overloaded));
+    assert_eq!(attempts.join_all().await, [attempt().await]);
+    assert_eq!(row(&handle, 0).await.len(), LONG.len());
     runner.stop();
 }
 
