@@ -5,7 +5,8 @@
 //! [holds](crate::holds) (write delegations). The I/O layer calls it as follows:
 //!
 //! - For a read: [`SharedHoldCache::answer`]. If that returns no reply, call [`SharedHoldCache::ask`], send
-//!   the request, and call [`SharedHoldCache::learn`].
+//!   the request, and call [`SharedHoldCache::learn`]. If `ask` returns nothing, call
+//!   [`SharedHoldCache::note_unheld`] instead.
 //! - For a write: call [`SharedHoldCache::begin_write`], send the request, and call
 //!   [`SharedHoldCache::end_write`].
 //! - Before requesting a file's spans in order to read its contents: [`SharedHoldCache::spans`].
@@ -46,6 +47,9 @@ use self::writes::WriteEffect;
 /// ten reads.
 pub const READS_BEFORE: u32 = 32;
 const BURST: Duration = Duration::from_secs(5);
+/// A lease is also taken after this many files have been opened in a directory with at least [`READS_BEFORE`]
+/// entries that was listed within [`IDLE`]. Such a program is likely to read the other files too.
+const OPENS_AFTER_LISTING: u32 = 2;
 /// A lease is ended after a period of this length with fewer than [`READS_BEFORE`] reads.
 pub const IDLE: Duration = Duration::from_secs(60);
 /// Maximum number of shards with a lease at the same time. Each lease costs a request every 1.5 s.
@@ -81,6 +85,25 @@ struct Demand {
     since: Duration,
     /// No lease is requested before this time, because the shard has rejected one.
     paused_until: Duration,
+    listed: Option<RecentListing>,
+}
+
+/// The last large directory that was listed without a lease.
+#[derive(Debug)]
+struct RecentListing {
+    directory: InodeId,
+    at: Duration,
+    /// Number of files that have been opened in the directory since.
+    opens: u32,
+}
+
+impl RecentListing {
+    /// Records a read, and returns whether the directory's files are now being read.
+    fn count(&mut self, op: &Op, now: Duration) -> bool {
+        let is_open = matches!(op, Op::Walk(walk) if walk.want_spans && walk.start == self.directory.0);
+        self.opens = self.opens.saturating_add(is_open.into());
+        self.opens >= OPENS_AFTER_LISTING && now < self.at + IDLE
+    }
 }
 
 /// A read that is in flight.
@@ -190,7 +213,7 @@ impl SharedHoldCache {
             return None;
         }
         let Some(reader) = self.readers.get_mut(&shard) else {
-            self.count_read(shard, now);
+            self.count_read(shard, op, now);
             return None;
         };
         let answer = reader.answer(op, now);
@@ -232,20 +255,33 @@ impl SharedHoldCache {
         }
     }
 
-    fn count_read(&mut self, shard: ShardId, now: Duration) {
+    /// Records the reply to a read that was sent without a lease.
+    pub fn note_unheld(&mut self, shard: ShardId, op: &Op, reply: &Reply, now: Duration) {
+        if let (Op::List(list), Reply::List(page)) = (op, reply)
+            && page.entries.len() >= READS_BEFORE as usize
+        {
+            let listing = RecentListing { directory: InodeId(list.directory), at: now, opens: 0 };
+            self.demands.entry(shard).or_default().listed = Some(listing);
+        }
+    }
+
+    fn count_read(&mut self, shard: ShardId, op: &Op, now: Duration) {
         let demand = self.demands.entry(shard).or_default();
         if now > demand.since + BURST {
             demand.reads = 0;
             demand.since = now;
         }
         demand.reads = demand.reads.saturating_add(1);
-        let pays = demand.reads >= self.reads_before && now >= demand.paused_until;
-        if !pays || self.has_ended || self.readers.len() >= READERS_MAX {
+        let being_read = demand.listed.take_if(|listed| listed.count(op, now));
+        let pays = demand.reads >= self.reads_before || being_read.is_some();
+        if !pays || now < demand.paused_until || self.has_ended || self.readers.len() >= READERS_MAX {
             return;
         }
         demand.reads = 0;
         self.last_token = self.last_token.wrapping_add(1).max(1);
-        self.readers.insert(shard, ShardReader::new(shard, self.last_token, now));
+        let mut reader = ShardReader::new(shard, self.last_token, now);
+        reader.being_read = being_read.map(|listed| listed.directory);
+        self.readers.insert(shard, reader);
         self.has_new_jobs = true;
     }
 

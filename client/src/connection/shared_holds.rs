@@ -155,7 +155,11 @@ impl ClientShared {
                 return Ok(Ok(answer));
             }
             let Some(asked) = sharing.with(|holds| holds.ask(shard, &op)) else {
-                return self.shard_call(shard, op, READ, deadline).await;
+                let answer = self.shard_call(shard, op.clone(), READ, deadline).await?;
+                if let Ok(reply) = &answer {
+                    sharing.with(|holds| holds.note_unheld(shard, &op, reply, boot_time()));
+                }
+                return Ok(answer);
             };
             let answer = self.read_and_hold(shard, op.clone(), asked.share.clone(), deadline).await?;
             if let Ok((reply, granted)) = &answer {

@@ -402,6 +402,17 @@ impl SharedNameCache {
         (!inodes.is_empty()).then_some(Op::OpenMany(pb::OpenMany { inodes }))
     }
 
+    /// Returns the request for the first page of a directory whose files are being read.
+    pub fn prefetch_for_reading(&mut self, directory: InodeId) -> Op {
+        self.spans.expect_reads();
+        Op::List(pb::List {
+            directory: directory.0,
+            limit: PAGE,
+            want_attributes: true,
+            ..Default::default()
+        })
+    }
+
     pub fn has_prefetches(&self) -> bool {
         !self.wanted_pages.is_empty() || !self.wanted_holds.is_empty() || self.spans.wanted_near.is_some()
     }

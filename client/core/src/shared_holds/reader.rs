@@ -37,6 +37,8 @@ pub(super) struct ShardReader {
     counted_since: Duration,
     /// Whether a background read is in flight.
     pub is_reading: bool,
+    /// A directory whose files a program is reading. It is prefetched as soon as the lease can be used.
+    pub being_read: Option<InodeId>,
     pub known: SharedNameCache,
 }
 
@@ -54,6 +56,7 @@ impl ShardReader {
             reads: 0,
             counted_since: now,
             is_reading: false,
+            being_read: None,
             known: SharedNameCache::new(shard),
         }
     }
@@ -121,7 +124,10 @@ impl ShardReader {
         if self.is_reading {
             return None;
         }
-        let op = self.known.next_prefetch(now)?;
+        let op = match self.being_read.take_if(|_| self.session != 0) {
+            Some(directory) => self.known.prefetch_for_reading(directory),
+            None => self.known.next_prefetch(now)?,
+        };
         let asked = self.ask(&op)?;
         self.is_reading = true;
         Some(Job { shard: self.shard, op, gives_up_holds: false, purpose: SharedJobPurpose::Read(asked) })

@@ -77,6 +77,11 @@ impl SpanCache {
         opened.all_spans.then_some(opened.spans)
     }
 
+    /// Makes the next miss start a prefetch.
+    pub fn expect_reads(&mut self) {
+        self.misses = MISSES_FOR_A_BATCH;
+    }
+
     /// Records a read of a small file whose spans were not fetched.
     pub fn miss(&mut self, file: InodeId) {
         self.misses += 1;

@@ -367,3 +367,26 @@ fn spans_use_only_the_memory_that_names_leave_free() {
     assert_eq!(world.holds.bytes(), names_bytes);
     assert!(world.read(&list()));
 }
+
+#[test]
+fn reading_files_of_a_listed_directory_takes_a_lease_and_prefetches_the_rest() {
+    let open = |n| match walk(n) {
+        Op::Walk(walk) => Op::Walk(pb::Walk { want_spans: true, ..walk }),
+        _ => unreachable!(),
+    };
+    for (count, reads, takes_lease) in [
+        (100, [open(7), open(50)], true),
+        (100, [walk(7), walk(50)], false),
+        (u64::from(READS_BEFORE) - 1, [open(7), open(20)], false),
+    ] {
+        let mut world = World { holds: SharedHoldCache::new("test".to_owned(), 7), ..World::new(count) };
+        let listing = world.reply(&list());
+        world.holds.note_unheld(SHARD, &list(), &listing, world.now);
+        for read in reads {
+            world.read(&read);
+        }
+        assert_eq!(world.holds.holds(top(), world.now), takes_lease, "{count}");
+        assert!(!world.read_contents(3));
+        assert_eq!(world.read_contents(11), takes_lease, "{count}");
+    }
+}
