@@ -7,8 +7,8 @@
 //! `spread`, `restripe`, `restripe/marked` (versions that keep too much data alive), `collect` (deleted files
 //! and old versions that nothing keeps any more), `snapshots` (snapshots that policies require), `backups`
 //! (metadata backups), `recovered` (shared references that `recover` may have lost), `tiers` and `expiry`
-//! (files that reach a given age, found by the walk in `aging`). `jobs` has the jobs that users have given
-//! the janitor.
+//! (files that reach a given age, found by the walk in `aging`), and `waiting` (small files whose contents
+//! are still in the metadata). `jobs` has the jobs that users have given the janitor.
 //!
 //! The janitor stores nothing on disk. The metadata has the locations of blocks and the times of checks, and
 //! the registry has the progress of jobs. A killed janitor therefore continues where it stopped, or another
@@ -50,6 +50,7 @@ mod spread;
 mod tiers;
 mod totals;
 mod unknown_blocks;
+mod waiting;
 
 pub use args::Settings;
 pub use service::{Config, Service};

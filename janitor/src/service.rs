@@ -14,7 +14,7 @@ use crate::args::Settings;
 use crate::context::JanitorContext;
 use crate::{
     areas, backups, collect, disk_scrub, expiry, exports, garbage, handovers, limits, lost, lost_directories,
-    rebalance, recovered, repair, restripe, risk, scrub, snapshots, spread, tiers, totals,
+    rebalance, recovered, repair, restripe, risk, scrub, snapshots, spread, tiers, totals, waiting,
 };
 
 /// The pause between attempts to reach the cluster, which may be starting.
@@ -140,6 +140,7 @@ impl Service {
                 Box::pin(limits::run(&context)),
                 Box::pin(exports::run(&context)),
                 Box::pin(backups::run(&context)),
+                Box::pin(waiting::run(&context)),
             ];
             // Use `FuturesUnordered` for fairness. `join_all` always polls in the same order, and tokio
             // limits how much a task does in one poll, so a busy repair could starve the last futures.

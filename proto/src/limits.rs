@@ -50,8 +50,8 @@ pub const LEVEL_NEEDS: u32 = LEVEL_0_4_0;
 /// The name of [`LEVEL_0_5_0`] in release 0.5.0.
 #[doc(hidden)]
 pub const LEVEL_DRIVES: u32 = LEVEL_0_5_0;
-/// The feature level from which the registry stores the redundancy target and known damage. 0.5.0 does not
-/// know this level.
+/// The feature level from which the registry stores the redundancy target and known damage, and contents can
+/// wait in the metadata. 0.5.0 does not know this level.
 pub const LEVEL_0_6_0: u32 = 6;
 /// Minimum number of files, existing or deleted, for which a directory has an index of its names by time,
 /// from feature level 4 on. Smaller directories are cheap to list.
@@ -89,9 +89,11 @@ pub const MKDIR_NAMES_MAX: usize = 256;
 pub const DEPTH_MAX: usize = 2048;
 
 pub const SPAN_BYTES_MAX: u32 = 100 << 20;
-/// Maximum number of bytes that one span stores in the metadata. This is also the largest file that is
-/// created in one request.
+/// Maximum number of bytes that one span stores in the metadata. This is also the largest file that stays in
+/// the metadata.
 pub const INLINE_BYTES_MAX: u32 = 16 << 10;
+/// Maximum size of a file whose contents wait in the metadata until the janitor moves them to blocks.
+pub const WAITING_FILE_BYTES_MAX: u32 = 128 << 10;
 pub const DATA_BLOCKS_MAX: u32 = 16;
 pub const PARITY_BLOCKS_MAX: u32 = 16;
 pub const BLOCKS_PER_SPAN_MAX: u32 = DATA_BLOCKS_MAX + PARITY_BLOCKS_MAX;

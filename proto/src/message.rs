@@ -72,7 +72,7 @@ messages! {
     BlockCountRow DeadEdgeRow DirectoryRow Done EdenRow EdgeRow FileRow KeptRow PastAttributesRow ShardMetaRow Span TransactionRow
     LeaseRow LocksRow KeyRow ChangedRow ChildRow
     DiskDomains SpanCountRow
-    LoanRow MarkRow PiecesRow
+    LoanRow MarkRow PiecesRow WaitingRow
     CrossdirMetaRow CrossdirSessionRow CrossdirTransactionRow
     BlockServiceRow ClockNote DamageRow Export GroupRow Handover InvitationRow Job Pin RegistryMetaRow StoreRow UserRow
     AccessKey Area AuditEntry BackupSettings ClusterEvent Sample ShareLink UserGroup

@@ -36,6 +36,7 @@ macro_rules! shard_requests {
                 ListLoans         "list_loans"          Long   READER    loans::list(shard, view, op);
                 GetLoanStates     "get_loan_states"     Long   READER    loans::states(shard, view, op);
                 ListMarked        "list_marked"         Long   DAEMON    pieces::list_marked(view, op);
+                ListWaiting       "list_waiting"        Long   DAEMON    waiting::list(view, op);
                 // The service keeps the request pending until the reply has something new.
                 AwaitChange       "await_change"        Long   READER    leases::changes(shard, view, op);
                 TestLock          "test_lock"           Brief  READER    locks::test(shard, view, op);
@@ -128,6 +129,7 @@ macro_rules! shard_writes {
                 SwapBlocks          swap_blocks::apply(&op, choices);
                 SwapContents        swap_contents::apply(&op, choices);
                 SwapSpan            swap_span::apply(&op, choices);
+                MoveToBlocks        move_to_blocks::apply(&op, choices);
                 RecordScrub         record_scrub::apply(&op);
                 ForgetGarbage       forget_garbage::apply(&op);
                 Unmark              unmark::apply(&op);

@@ -90,6 +90,8 @@ pub(crate) struct ShardHandler {
     pub(crate) loads: Arc<Loads>,
     pub(crate) credit: Arc<CreditManager>,
     pub(crate) allowed_locks: Arc<Mutex<object_lock::AllowedLocksCache>>,
+    /// How many more bytes of waiting contents this host accepts. Each heartbeat computes the value again.
+    pub(crate) waiting_allowance: Arc<Mutex<u64>>,
 }
 
 impl ShardHandler {
@@ -282,11 +284,13 @@ impl ShardHandler {
             let readers = Arc::clone(&self.readers);
             let credit = Arc::clone(&self.credit);
             let lacking = Arc::clone(&lacking);
+            let allowance = Arc::clone(&self.waiting_allowance);
             move |view: &dyn Table, now: Time| {
                 let refusal = |error: pb::Error| Bytes::from(error.encode_to_vec());
                 let reader = write.reader;
                 let command = room.and_then(|()| writer.command(shard, view, write, now, &cluster));
                 let mut command = command.map_err(refusal)?;
+                eggs_shard_core::waiting::charge(&mut command, &mut allowance.lock());
                 object_lock::set_date(view, &mut command, date)
                     .map_err(|error| refusal(internal(shard, &error)))?;
                 if let Some(bill) = &writer.bill {

@@ -13,7 +13,7 @@ use eggs_machine::Table;
 use eggs_proto::limits::LEVEL_0_4_0;
 use eggs_proto::{InodeId, Message, SessionId, ShardId, Time, pb};
 use eggs_replica::{Config, Reported, StartError, Store, StoreService};
-use eggs_shard_core::{Cluster, ShardMachine, shapes};
+use eggs_shard_core::{Cluster, ShardMachine, shapes, waiting};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
@@ -72,6 +72,7 @@ impl StoreService for Service {
             loads: Arc::clone(store.loads()),
             credit: Arc::new(CreditManager::new(store.handle().clone())),
             allowed_locks: Arc::default(),
+            waiting_allowance: Arc::default(),
         };
         Ok(Service { handler, cluster, uncounted: Notify::new(), store })
     }
@@ -128,6 +129,7 @@ impl Service {
             for group in ShardId::all().map(GroupId::from) {
                 let Some(view) = views.get(group) else { continue };
                 reported.weights.extend(eggs_shard_core::weight(view).ok().map(|weight| (group, weight)));
+                reported.waiting_bytes.extend(waiting::bytes(view).ok().map(|bytes| (group, bytes)));
                 let Ok(Some(mut spans)) = shapes::report(view, &cluster) else { continue };
                 if group == eggs_proto::InodeId::ROOT.shard().into() {
                     spans.root_policies = shapes::root_policies(view).ok().flatten();
@@ -141,6 +143,9 @@ impl Service {
         if reported.spans.len() < reported.weights.len() {
             self.uncounted.notify_one();
         }
+        let waiting_bytes = reported.waiting_bytes.values().sum();
+        let free_bytes = self.handler.shell.consensus.free_bytes();
+        *self.handler.waiting_allowance.lock() = waiting::allowance(waiting_bytes, free_bytes);
         reported
     }
 

@@ -195,6 +195,11 @@ impl Handle {
         self.space.is_full()
     }
 
+    /// Returns the free space on the store's disk at the last check, or 0 before the first check.
+    pub fn free_bytes(&self) -> u64 {
+        self.space.free_bytes()
+    }
+
     /// Begins a snapshot of a group, even if its log is still short compared with the last snapshot.
     pub fn snapshot(&self, group: GroupId) -> Result<(), ConsensusError> {
         self.send_request(InboxRequest::Snapshot(group))

@@ -27,6 +27,8 @@ pub(crate) struct StoreSpace {
     /// of the other files.
     held: AtomicU64,
     stored: AtomicU64,
+    /// The free space at the last check.
+    free: AtomicU64,
     /// Number of parts of the state in this directory that were found damaged and had to be rebuilt.
     repairs: AtomicU64,
 }
@@ -39,6 +41,10 @@ impl StoreSpace {
     /// Returns whether the disk is so full that the store rejects requests that add data.
     pub(crate) fn is_full(&self) -> bool {
         self.is_full.load(Relaxed)
+    }
+
+    pub(crate) fn free_bytes(&self) -> u64 {
+        self.free.load(Relaxed)
     }
 
     pub(crate) fn count_repair(&self) {
@@ -57,6 +63,7 @@ impl StoreSpace {
     /// (ballast).
     pub(crate) fn check(&self) -> Disk {
         let (free, capacity) = free_and_capacity(&self.directory).unwrap_or((u64::MAX, u64::MAX));
+        self.free.store(free, Relaxed);
         let free = free.saturating_add(self.held.load(Relaxed));
         let disk = Disk { capacity, free, stored: self.stored.load(Relaxed) };
         if disk.is_full(false) {

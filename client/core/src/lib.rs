@@ -118,6 +118,7 @@ pub mod snapshot_paths;
 pub mod span;
 pub mod verify;
 pub mod versions;
+pub mod waiting;
 pub mod width;
 pub mod write;
 

@@ -8,7 +8,7 @@ use std::time::Instant;
 use eggs_client_core::slow_hosts::WritableHosts;
 use eggs_client_core::width::Width;
 use eggs_proto::limits::{
-    BLOCK_SERVICES_MAX, CLASS_CLOUD, CLASS_HDD, LEVEL, LEVEL_0_4_0, LEVEL_0_5_0, LEVEL_PAST,
+    BLOCK_SERVICES_MAX, CLASS_CLOUD, CLASS_HDD, LEVEL, LEVEL_0_4_0, LEVEL_0_5_0, LEVEL_0_6_0, LEVEL_PAST,
     LEVEL_PLACEHOLDERS,
 };
 use eggs_proto::{BlockServiceId, flags, pb};
@@ -38,6 +38,8 @@ pub(crate) struct Map {
     pub has_level_0_4_0: bool,
     /// Whether the cluster has switched to [`LEVEL_0_5_0`].
     pub has_level_0_5_0: bool,
+    /// Whether the cluster has switched to [`LEVEL_0_6_0`].
+    pub has_level_0_6_0: bool,
     /// Whether the cluster has switched to this program's feature level. Individual shards may still be below
     /// that level for a while.
     pub is_upgraded: bool,
@@ -107,6 +109,7 @@ impl Map {
             has_level_placeholders,
             has_level_0_4_0: reply.level >= LEVEL_0_4_0,
             has_level_0_5_0: reply.level >= LEVEL_0_5_0,
+            has_level_0_6_0: reply.level >= LEVEL_0_6_0,
             is_upgraded: reply.level >= LEVEL,
             is_closed: reply.access.as_ref().is_some_and(|access| access.closed),
             has_bucket,

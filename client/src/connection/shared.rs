@@ -105,6 +105,8 @@ pub(crate) struct ClientShared {
     pub keeper: Mutex<Keeper>,
     pub keeping: Mutex<Option<AbortOnDropHandle<()>>>,
     pub reservations: Mutex<Reservations>,
+    /// The time on the client's clock until which it sends no contents to wait in the metadata.
+    pub waiting_paused_until: Mutex<Duration>,
     pub uses: super::in_use::Uses,
     pub tasks: TaskTracker,
     pub counters: ClientCounters,
@@ -186,6 +188,7 @@ impl ClientShared {
             keeper: Mutex::default(),
             keeping: Mutex::default(),
             reservations: Mutex::default(),
+            waiting_paused_until: Mutex::default(),
             uses: super::in_use::Uses::default(),
             tasks: TaskTracker::new(),
             counters: ClientCounters::default(),

@@ -4,7 +4,7 @@
 mod flights;
 pub(crate) mod parked;
 mod pieces;
-mod reserved;
+pub(crate) mod reserved;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;

@@ -10,6 +10,8 @@
 //! Memory use is [`BATCHES_IN_FLIGHT`] batches of [`BATCH_BYTES_MAX`], plus each batch's encoded and
 //! in-flight copies.
 
+mod waiting;
+
 use futures_util::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -69,6 +69,8 @@ pub struct FileWriter {
     failed: bool,
     /// Whether the file may already exist, because a request to create it in one step got no reply.
     may_be_put: bool,
+    /// Whether the contents of a small file may wait in the metadata until the janitor moves them to blocks.
+    may_wait: bool,
     span_limit: u64,
 }
 
@@ -103,6 +105,7 @@ impl FileWriter {
             counted: Vec::new(),
             failed: false,
             may_be_put: false,
+            may_wait: false,
             span_limit: u64::MAX,
         }
     }
@@ -514,6 +517,12 @@ pub(crate) fn published(result: pb::WriteResult, sum: Crc, what: &str) -> Result
 }
 
 impl Internal<'_> {
+    /// Lets the writer send a file of up to 128 KiB to its shard whole, which takes one sync instead of two
+    /// or three. The cluster has more work with such a file, so this is for callers that wait for each file.
+    pub fn let_contents_wait(self, writer: &mut FileWriter) {
+        writer.may_wait = true;
+    }
+
     /// Makes the writer publish its file atomically with this version state, such as an object lock or a
     /// legal hold. Returns false if the cluster does not support that yet.
     pub fn set_new_version(self, writer: &mut FileWriter, new: pb::NewVersion) -> bool {

@@ -4,6 +4,7 @@
 use eggs_proto::limits::BATCH_OPS_MAX;
 use eggs_proto::pb::{write_op, write_result};
 use eggs_proto::{InodeId, ShardId, Time, pb};
+use futures_util::future::BoxFuture;
 
 use crate::error::{ClientError, Refusal, Result, if_found};
 use crate::types::Span;
@@ -54,6 +55,19 @@ impl Upkeep {
         let page = self.client.shared.ask_shard(shard, op).await?;
         follows(after, page.files.iter().copied(), page.more)?;
         Ok(page)
+    }
+
+    /// Lists a page of the files of a shard whose contents wait in the metadata, sorted by id.
+    pub async fn waiting_files(&self, shard: ShardId, after: InodeId) -> Result<pb::ListWaitingReply> {
+        let page = self.client.shared.ask_shard(shard, pb::ListWaiting { after_file: after.0 }).await?;
+        follows(after, page.files.iter().map(|waiting| waiting.file), page.more)?;
+        Ok(page)
+    }
+
+    /// Moves the contents of a page of waiting files to blocks. Returns the size or the error of each file,
+    /// in any order.
+    pub fn move_to_blocks(&self, files: Vec<pb::WaitingFile>) -> BoxFuture<'_, Result<Vec<Result<u64>>>> {
+        Box::pin(self.client.move_to_blocks(files))
     }
 
     /// Lists the files of a shard that have blocks on a block service.

@@ -3,11 +3,12 @@
 
 use eggs_client::upkeep::{Need, RestripeProposal, strongest};
 use eggs_client::{ClientError, Directory, Entry, Span};
-use eggs_proto::limits::{SWAP_SPANS_BEFORE_LOANS, SWAP_SPANS_MAX};
+use eggs_proto::limits::{LEVEL_0_6_0, SWAP_SPANS_BEFORE_LOANS, SWAP_SPANS_MAX};
 use eggs_proto::{InodeId, pb, policy};
 
 use crate::claims::RecentClaims;
 use crate::context::JanitorContext;
+use crate::waiting;
 
 pub(crate) enum RestripeOutcome {
     /// The version was rewritten with this many bytes, or 0 if it is already stored as it should be.
@@ -66,7 +67,12 @@ pub(super) async fn rewrite(
     entry: Option<&Entry>,
 ) -> Result<RestripeOutcome, ClientError> {
     let size = context.client.stat_inode(file).await?.size;
-    let has = context.upkeep.redundancy_of(file).await?;
+    let mut has = context.upkeep.redundancy_of(file).await?;
+    // Inline bytes count as safer than any blocks, but waiting contents only need their planned layout.
+    if has.parity == Some(u32::MAX) && context.map.get().level >= LEVEL_0_6_0 {
+        waiting::move_shard(context, file.shard()).await?;
+        has = context.upkeep.redundancy_of(file).await?;
+    }
     let restripe = RestripeProposal { size, has, to: directory.policies() };
     let listed = entry.map(|entry| (directory.inode(), entry));
     let spared_for = || async {

@@ -785,6 +785,20 @@ pub struct Fitting {
     #[prost(uint32, tag = "3")]
     pub data_min: u32,
 }
+/// The layout in which a writer would have stored a span. The fields have the same meaning as in `NewBlocks`.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PlannedLayout {
+    #[prost(uint32, tag = "1")]
+    pub storage_class: u32,
+    #[prost(uint32, tag = "2")]
+    pub data: u32,
+    #[prost(uint32, tag = "3")]
+    pub parity: u32,
+    #[prost(uint32, tag = "4")]
+    pub cell_size: u32,
+    #[prost(message, optional, tag = "5")]
+    pub fitting: ::core::option::Option<Fitting>,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SpanLayout {
     #[prost(uint32, tag = "1")]
@@ -1438,7 +1452,7 @@ pub struct ShardRequest {
     pub share: ::core::option::Option<Share>,
     #[prost(
         oneof = "shard_request::Op",
-        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 80, 81, 82, 90, 91, 92, 12, 13, 14, 83, 15, 16, 17, 18, 25, 180, 181, 182, 280, 320"
+        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 80, 81, 82, 90, 91, 92, 12, 13, 14, 83, 740, 15, 16, 17, 18, 25, 180, 181, 182, 280, 320"
     )]
     pub op: ::core::option::Option<shard_request::Op>,
 }
@@ -1486,6 +1500,8 @@ pub mod shard_request {
         ListGarbage(super::ListGarbage),
         #[prost(message, tag = "83")]
         ListMarked(super::ListMarked),
+        #[prost(message, tag = "740")]
+        ListWaiting(super::ListWaiting),
         /// Sent by the writer of a file, which the file's cookie identifies.
         #[prost(message, tag = "15")]
         StatEden(super::StatEden),
@@ -1523,7 +1539,7 @@ pub struct ShardReply {
     pub tickets: ::prost::alloc::vec::Vec<Ticket>,
     #[prost(
         oneof = "shard_reply::Result",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 80, 81, 82, 83, 90, 91, 92, 12, 13, 14, 15, 16, 17, 18, 25, 180, 181, 182, 280, 320"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 80, 81, 82, 83, 740, 90, 91, 92, 12, 13, 14, 15, 16, 17, 18, 25, 180, 181, 182, 280, 320"
     )]
     pub result: ::core::option::Option<shard_reply::Result>,
 }
@@ -1560,6 +1576,8 @@ pub mod shard_reply {
         GetLoanStates(super::GetLoanStatesReply),
         #[prost(message, tag = "83")]
         ListMarked(super::ListMarkedReply),
+        #[prost(message, tag = "740")]
+        ListWaiting(super::ListWaitingReply),
         #[prost(message, tag = "90")]
         AwaitChange(super::AwaitChangeReply),
         #[prost(message, tag = "91")]
@@ -2577,6 +2595,28 @@ pub struct MarkedFile {
     #[prost(uint64, repeated, tag = "430")]
     pub unchecked_areas: ::prost::alloc::vec::Vec<u64>,
 }
+/// Lists the files whose contents wait in the metadata, in ascending order. A page has about 2 MiB of contents.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListWaiting {
+    #[prost(fixed64, tag = "1")]
+    pub after_file: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListWaitingReply {
+    #[prost(message, repeated, tag = "1")]
+    pub files: ::prost::alloc::vec::Vec<WaitingFile>,
+    #[prost(bool, tag = "2")]
+    pub more: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WaitingFile {
+    #[prost(fixed64, tag = "1")]
+    pub file: u64,
+    #[prost(message, optional, tag = "2")]
+    pub layout: ::core::option::Option<PlannedLayout>,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub contents: ::prost::bytes::Bytes,
+}
 /// Removes files from the list that `ListMarked` returns.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Unmark {
@@ -2846,7 +2886,7 @@ pub struct WriteReply {
 pub struct WriteOp {
     #[prost(
         oneof = "write_op::Op",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 80, 81, 82, 83, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 32, 33, 34, 35, 36, 50, 51, 52, 53, 54, 84, 55, 56, 57, 58, 290, 31, 40, 41, 42, 43, 44, 45, 46, 47, 48, 60, 61, 62, 63, 110, 111, 150, 151, 152, 153, 90, 91, 92, 93, 94, 95, 96, 70, 71, 170, 171, 180, 181, 182, 183, 184, 200, 235, 320, 321, 322, 520, 521, 522"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 80, 81, 82, 83, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 32, 33, 34, 35, 36, 50, 51, 52, 53, 54, 84, 55, 56, 57, 58, 290, 31, 40, 41, 42, 43, 44, 45, 46, 47, 48, 60, 61, 62, 63, 110, 111, 150, 151, 152, 153, 90, 91, 92, 93, 94, 95, 96, 70, 71, 170, 171, 740, 180, 181, 182, 183, 184, 200, 235, 320, 321, 322, 520, 521, 522"
     )]
     pub op: ::core::option::Option<write_op::Op>,
 }
@@ -3019,6 +3059,8 @@ pub mod write_op {
         SetTiers(super::SetTiers),
         #[prost(message, tag = "171")]
         SwapSpan(super::SwapSpan),
+        #[prost(message, tag = "740")]
+        MoveToBlocks(super::MoveToBlocks),
         #[prost(message, tag = "180")]
         SetQuota(super::SetQuota),
         /// More operations sent by the janitor.
@@ -3456,6 +3498,11 @@ pub struct PutSmall {
     pub is_of_upload: bool,
     #[prost(message, optional, tag = "625")]
     pub new_version: ::core::option::Option<NewVersion>,
+    /// Level 6: the contents wait in the metadata until the janitor moves them to blocks of this layout. They may
+    /// have up to `WAITING_FILE_BYTES_MAX` bytes. A shard that does not accept them now replies `TOO_LARGE`, and
+    /// the writer then stores the blocks itself.
+    #[prost(message, optional, tag = "740")]
+    pub moves_to: ::core::option::Option<PlannedLayout>,
 }
 /// Renames an entry within one directory.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4130,6 +4177,19 @@ pub struct SwapBlocks {
 /// CRC). The old spans, pieces and loans become garbage. The eden file must have no pieces or loans.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SwapContents {
+    #[prost(fixed64, tag = "1")]
+    pub file: u64,
+    #[prost(fixed64, tag = "2")]
+    pub eden: u64,
+    #[prost(fixed64, tag = "3")]
+    pub cookie: u64,
+    #[prost(message, optional, tag = "4")]
+    pub certify: ::core::option::Option<CertifySpan>,
+}
+/// Level 6: gives a file whose contents wait in the metadata the only span of an eden file, which must have the
+/// same size and CRC. Rejected with `Changed` if the contents no longer wait.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MoveToBlocks {
     #[prost(fixed64, tag = "1")]
     pub file: u64,
     #[prost(fixed64, tag = "2")]
@@ -7284,6 +7344,9 @@ pub struct GroupPlace {
     /// A measure of how much a shard holds (see `eggs_proto::balance`), as reported by its leader.
     #[prost(uint64, tag = "15")]
     pub weight: u64,
+    /// Size of the file contents that wait in a shard to be moved to blocks, as reported by its leader.
+    #[prost(uint64, tag = "740")]
+    pub waiting_bytes: u64,
     /// Rate of user requests to a shard: the lower of the rates in the last two minutes. 0 if there are few
     /// requests.
     #[prost(uint64, tag = "380")]
@@ -7609,6 +7672,9 @@ pub struct LedGroup {
     /// For a shard, a measure of how much it holds.
     #[prost(uint64, tag = "9")]
     pub weight: u64,
+    /// See `GroupPlace.waiting_bytes`.
+    #[prost(uint64, tag = "740")]
+    pub waiting_bytes: u64,
     /// For a shard, its span counts. Absent if the shard has not counted all spans yet, or is below level 3.
     #[prost(message, optional, tag = "20")]
     pub spans: ::core::option::Option<SpanCounts>,
@@ -12604,6 +12670,14 @@ pub struct MarkRow {
     #[prost(bytes = "bytes", tag = "2")]
     pub name: ::prost::bytes::Bytes,
 }
+/// Level 6: a file whose contents wait in inline spans until the janitor moves them to blocks.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WaitingRow {
+    #[prost(uint32, tag = "1")]
+    pub size: u32,
+    #[prost(message, optional, tag = "2")]
+    pub layout: ::core::option::Option<PlannedLayout>,
+}
 /// Table B: the number of a file's blocks on one block service.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BlockCountRow {
@@ -12690,6 +12764,9 @@ pub struct ShardMetaRow {
     /// Number of I rows for reader leases, which `leases` does not count.
     #[prost(uint32, tag = "320")]
     pub reader_leases: u32,
+    /// Level 6: the total size of the files in the w rows, each counted as at least 4 KiB.
+    #[prost(uint64, tag = "740")]
+    pub waiting_bytes: u64,
 }
 /// Leases, locks and keys
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

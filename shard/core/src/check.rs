@@ -1,5 +1,5 @@
-//! Shard fsck: checks the invariants LN-1 to LN-3, SH-1 to SH-10, SH-19, SH-20, SH-22 to SH-24, SH-28, SH-29
-//! and TO-1, row by row.
+//! Shard fsck: checks the invariants LN-1 to LN-3, SH-1 to SH-10, SH-19, SH-20, SH-22 to SH-24, SH-28, SH-29,
+//! SH-35 and TO-1, row by row.
 //!
 //! Each row is checked on its own and against the rows it refers to, using a single view of the state. The
 //! pages of a check can therefore run seconds apart on a shard that is serving requests.
@@ -11,6 +11,7 @@ mod name_index;
 mod shapes;
 mod totals;
 mod versions;
+mod waiting;
 
 use std::collections::BTreeMap;
 
@@ -49,6 +50,7 @@ pub fn check<T: Table + ?Sized>(
     if op.cursor.is_empty() {
         checker.counters();
         checker.lease_counts()?;
+        checker.waiting_bytes()?;
     }
     let mut left = limit;
     let mut cursor = None;
@@ -158,6 +160,7 @@ impl<'a> Checker<'a> {
             Some(Key::Pieces(file, last)) => self.pieces_row(file, last, value)?,
             Some(Key::Loan(lender, borrower)) => self.loan(lender, borrower)?,
             Some(Key::Mark(file)) => self.mark(file, value)?,
+            Some(Key::Waiting(file)) => self.waiting_file(file, value)?,
             Some(Key::Eden(id)) => self.eden(id, value)?,
             Some(Key::PastAttributes(inode, until)) => self.past_attributes(inode, until, value)?,
             Some(Key::Archived(inode, until)) => {

@@ -312,6 +312,7 @@ const FIRST_META: pb::ShardMetaRow = pb::ShardMetaRow {
     domains_hash: 0,
     expiries_since: 0,
     reader_leases: 0,
+    waiting_bytes: 0,
 };
 
 pub(crate) fn local(shard: ShardId, id: u64) -> Result<InodeId, pb::Error> {

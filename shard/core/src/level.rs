@@ -11,8 +11,8 @@ use std::mem::take;
 
 use eggs_machine::{ByRef, Table, TableError};
 use eggs_proto::limits::{
-    LEVEL, LEVEL_0_4_0, LEVEL_0_5_0, LEVEL_AREAS, LEVEL_LOANS, LEVEL_PAST, LEVEL_PLACEHOLDERS, LEVEL_TIERS,
-    LEVEL_TOTALS,
+    LEVEL, LEVEL_0_4_0, LEVEL_0_5_0, LEVEL_0_6_0, LEVEL_AREAS, LEVEL_LOANS, LEVEL_PAST, LEVEL_PLACEHOLDERS,
+    LEVEL_TIERS, LEVEL_TOTALS,
 };
 use eggs_proto::pb;
 use eggs_proto::pb::write_op::Op;
@@ -76,7 +76,7 @@ type StripFn = fn(&mut Op) -> LevelAddition;
 
 /// Returns the functions that strip the additions of the feature levels above `level`.
 fn above(level: u32) -> impl Iterator<Item = StripFn> {
-    const STEPS: [(u32, StripFn); 22] = [
+    const STEPS: [(u32, StripFn); 23] = [
         (LEVEL_PAST, take_level_2),
         (LEVEL_LOANS, take_loans),
         (LEVEL_PLACEHOLDERS, take_level_3),
@@ -99,6 +99,7 @@ fn above(level: u32) -> impl Iterator<Item = StripFn> {
         (LEVEL_0_5_0, take_fitting),
         (LEVEL_0_5_0, take_key_states),
         (LEVEL_0_5_0, take_spans_aside),
+        (LEVEL_0_6_0, take_waiting),
     ];
     STEPS.into_iter().filter(move |(since, _)| level < *since).map(|(_, take)| take)
 }
@@ -110,6 +111,16 @@ enum LevelAddition {
     Parts(Option<&'static str>),
     /// The level added the whole operation.
     All(&'static str),
+}
+
+/// Strips level 6 support for contents that wait in the metadata.
+fn take_waiting(op: &mut Op) -> LevelAddition {
+    const WHAT: &str = "keeping contents in the metadata";
+    match op {
+        Op::PutSmall(op) => LevelAddition::Parts(op.moves_to.take().map(|_| WHAT)),
+        Op::MoveToBlocks(_) => LevelAddition::All(WHAT),
+        _ => LevelAddition::Parts(None),
+    }
 }
 
 /// Strips level 5 support for several spans in progress per writer.
@@ -452,6 +463,7 @@ fn take_level_2(op: &mut Op) -> LevelAddition {
         | Op::SwapContents(_)
         | Op::RecordScrub(_)
         | Op::SwapSpan(_)
+        | Op::MoveToBlocks(_)
         | Op::SetTiers(_)
         | Op::SetQuota(_)
         | Op::CountIn(_)

@@ -7,8 +7,8 @@
 //! [`shapes`] (how spans are spread).
 //!
 //! The following invariants are cited by [`check`] and the tests. `check` verifies LN-1 to LN-3, SH-1 to
-//! SH-10, SH-19, SH-20, SH-22, SH-24 and SH-29 against the rows. The others describe state transitions and
-//! are enforced by the tests.
+//! SH-10, SH-19, SH-20, SH-22, SH-24, SH-29 and SH-35 against the rows. The others describe state
+//! transitions and are enforced by the tests.
 //!
 //! - **LN-1** Each piece lies within its file's own spans, lies within a published file that has a loan
 //!   (shared reference) for it, or consists of zeros. A file with loans is not purged, but is kept without a
@@ -101,6 +101,9 @@
 //!   and keeps its version state.
 //! - **SH-34** A staged span joins only a file with the same cookie, at the end of that file, and with proofs
 //!   for all its blocks. The span's own eden file releases the blocks in the same step.
+//! - **SH-35** From level 6 on, w lists the files whose contents wait in inline spans. Their total size is
+//!   recorded in M, and is at most 32 MiB. The contents are deleted only together with their file, or in the
+//!   step that gives the file proven blocks of the same size and CRC.
 //!
 //! Totals (`tally`, [`totals`]):
 //!
@@ -224,6 +227,7 @@ mod trees;
 mod unchecked;
 pub mod uncopied;
 mod versions;
+pub mod waiting;
 pub mod walk;
 mod xattrs;
 

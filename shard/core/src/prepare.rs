@@ -19,7 +19,7 @@ use crate::leases::LOCK_OPS_MAX;
 use crate::ops::place_replacements::{BlocksToReplace, blocks_to_replace};
 use crate::ops::replace_blocks::{check_indexes, pending_blocks};
 use crate::placement::{self, PlacementRequest};
-use crate::{fitting, holds, level, reserved, schema, shapes, span};
+use crate::{fitting, holds, level, reserved, schema, shapes, span, waiting};
 
 /// Makes the choices for a write, based on the leader's current state.
 ///
@@ -77,7 +77,7 @@ pub fn prepare<T: Table + ?Sized>(
     if !write.queue.as_ref().is_none_or(fits) {
         return Err(ShardError::Malformed.with("queue"));
     }
-    let mut preparation = Preparation { shard, view, now, entropy, cluster, level: meta.level };
+    let mut preparation = Preparation { shard, view, now, entropy, cluster, meta: &meta };
     let ops = write.ops.into_iter().map(|op| preparation.choose(op)).collect::<Result<Vec<_>, TableError>>();
     let mut ops = ops.map_err(|error| ShardError::Internal.with(error))?;
     let mut queue = write.queue.unwrap_or_default().ops.into_iter();
@@ -146,14 +146,19 @@ struct Preparation<'a> {
     now: Time,
     entropy: &'a mut dyn FnMut() -> u64,
     cluster: &'a Cluster,
-    /// The shard's feature level.
-    level: u32,
+    meta: &'a pb::ShardMetaRow,
 }
 
 impl Preparation<'_> {
     fn choose(&mut self, mut op: pb::WriteOp) -> Result<pb::ChosenOp, TableError> {
         let mut chosen = pb::ChosenOp::default();
-        if let Some(missing) = op.op.as_ref().and_then(|op| level::missing(self.level, op)) {
+        if let Some(Op::PutSmall(put)) = &op.op
+            && let Err(error) = self.check_waiting(put)
+        {
+            chosen.refused = Some(error);
+            return Ok(chosen);
+        }
+        if let Some(missing) = op.op.as_ref().and_then(|op| level::missing(self.meta.level, op)) {
             let what = format_args!("{missing} must wait until all hosts are upgraded");
             chosen.refused = Some(ShardError::UnsupportedVersion.with(what));
             return Ok(chosen);
@@ -170,6 +175,7 @@ impl Preparation<'_> {
             Some(Op::PlaceReplacements(op)) => self.place_replacements(op, &mut chosen),
             Some(Op::SwapBlocks(op)) => self.swap_blocks(op, &mut chosen),
             Some(Op::SwapContents(op)) => self.verify(op.eden, op.cookie, op.certify.as_mut(), &mut chosen),
+            Some(Op::MoveToBlocks(op)) => self.verify(op.eden, op.cookie, op.certify.as_mut(), &mut chosen),
             Some(Op::SwapSpan(pb::SwapSpan {
                 change:
                     Some(
@@ -197,6 +203,13 @@ impl Preparation<'_> {
             Err(OpError::Failed(error)) => return Err(error),
         }
         Ok(chosen)
+    }
+
+    /// Declines waiting contents before they are logged.
+    fn check_waiting(&self, op: &pb::PutSmall) -> Result<(), pb::Error> {
+        let Some(layout) = op.moves_to else { return Ok(()) };
+        waiting::check(self.meta, op, layout)?;
+        waiting::check_disks(self.cluster, op.bytes.len() as u32, layout)
     }
 
     fn start_eden(&mut self, op: &mut pb::StartEden, chosen: &mut pb::ChosenOp) -> Result<(), OpError> {

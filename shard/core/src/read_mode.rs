@@ -97,6 +97,7 @@ pub fn instant(op: &Op) -> Time {
         | Op::ListLoans(_)
         | Op::GetLoanStates(_)
         | Op::ListMarked(_)
+        | Op::ListWaiting(_)
         | Op::ListEden(_)
         | Op::StatEden(_)
         | Op::Check(_)

@@ -16,6 +16,7 @@
 //! Q file last              PiecesRow         the pieces of a file, up to 128 per row; `last` as in S
 //! R lender borrower        LoanRow           loans of this shard's files to files on any shard
 //! V file                   MarkRow           files with pieces that the janitor should restripe
+//! w file                   WaitingRow        files whose inline contents the janitor should move to blocks
 //! E file                   EdenRow           pending files, and the remains of abandoned ones
 //! A inode until            PastAttributesRow the attributes replaced at that instant; the last 16 changes
 //! a inode until            PastAttributesRow the archive of older attributes; each row is self-contained
@@ -55,6 +56,7 @@ pub const SPAN: u8 = b'S';
 pub const PIECES: u8 = b'Q';
 pub const LOAN: u8 = b'R';
 pub const MARK: u8 = b'V';
+pub const WAITING: u8 = b'w';
 pub const EDEN: u8 = b'E';
 pub const PAST_ATTRIBUTES: u8 = b'A';
 pub const ARCHIVED: u8 = b'a';
@@ -160,6 +162,10 @@ pub fn loan_key(lender: InodeId, borrower: InodeId) -> Vec<u8> {
 
 pub fn mark_key(file: InodeId) -> Vec<u8> {
     id_key(MARK, file.0)
+}
+
+pub fn waiting_key(file: InodeId) -> Vec<u8> {
+    id_key(WAITING, file.0)
 }
 
 pub fn eden_key(file: InodeId) -> Vec<u8> {
@@ -365,6 +371,7 @@ pub enum Key<'a> {
     Named(InodeId, &'a [u8]),
     KeysVersion(InodeId),
     Meta,
+    Waiting(InodeId),
 }
 
 impl<'a> Key<'a> {
@@ -400,6 +407,7 @@ impl<'a> Key<'a> {
             PIECES => Some(Key::Pieces(InodeId(first), then_u64()?)),
             LOAN => Some(Key::Loan(InodeId(first), InodeId(then_u64()?))),
             MARK => only(Key::Mark(InodeId(first))),
+            WAITING => only(Key::Waiting(InodeId(first))),
             EDEN => only(Key::Eden(InodeId(first))),
             PAST_ATTRIBUTES => Some(Key::PastAttributes(InodeId(first), Time(then_u64()?))),
             ARCHIVED => Some(Key::Archived(InodeId(first), Time(then_u64()?))),
@@ -538,6 +546,7 @@ mod tests {
             (pieces_key(FILE_ID, 255), "51202000000000000300000000000000ff", Key::Pieces(FILE_ID, 255)),
             (loan_key(FILE_ID, DIR), "5220200000000000030020000000000102", Key::Loan(FILE_ID, DIR)),
             (mark_key(FILE_ID), "562020000000000003", Key::Mark(FILE_ID)),
+            (waiting_key(FILE_ID), "772020000000000003", Key::Waiting(FILE_ID)),
             (eden_key(FILE_ID), "452020000000000003", Key::Eden(FILE_ID)),
             (
                 past_attributes_key(FILE_ID, Time(5)),

@@ -164,6 +164,7 @@ impl Health {
             applied_index: last.map_or(0, |lead| lead.applied_index),
             log_bytes: last.map_or(0, |lead| lead.log_bytes),
             weight: last.map_or(0, |lead| lead.weight),
+            waiting_bytes: last.map_or(0, |lead| lead.waiting_bytes),
             requests_per_second: busy.map_or(0, |lead| lead.load.per_second()),
             busiest_directory: busy.map_or(0, |lead| lead.load.directory),
             voters: membership.voters,

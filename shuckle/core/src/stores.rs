@@ -51,6 +51,7 @@ pub(crate) struct Lead {
     pub(crate) applied_index: u64,
     pub(crate) log_bytes: u64,
     pub(crate) weight: u64,
+    pub(crate) waiting_bytes: u64,
     pub(crate) load: ShardRequestRate,
     pub(crate) spans: Option<ReportedSpanCounts>,
     membership: pb::Membership,
@@ -308,6 +309,7 @@ impl Lead {
             applied_index: led.applied_index,
             log_bytes: led.log_bytes,
             weight: led.weight,
+            waiting_bytes: led.waiting_bytes,
             load: ShardRequestRate::new(led, now),
             spans: None,
             membership: pb::Membership {

@@ -70,22 +70,22 @@ const JOB_BOUNDS: &[(&str, &str, [f64; 4])] = &[
 /// bytes that it sends per byte. The first two allow for noise, but not for one more wait or request.
 const WRITE_BOUNDS: &[(&str, [f64; 3])] = &[
     ("create_1k", [1.7, 1.5, 1.6]),
-    ("create_12k", [3.2, 2.5, 3.2]),
-    ("create_100k", [3.2, 3.5, 1.75]),
+    ("create_12k", [1.7, 1.5, 1.1]),
+    ("create_100k", [1.7, 1.5, 1.1]),
     ("create_3m", [2.7, 7.5, 1.55]),
     ("exclusive_1k", [1.7, 1.5, 1.6]),
-    ("exclusive_12k", [3.2, 2.5, 3.2]),
-    ("exclusive_100k", [3.2, 3.5, 1.75]),
+    ("exclusive_12k", [1.7, 1.5, 1.1]),
+    ("exclusive_100k", [1.7, 1.5, 1.1]),
     ("exclusive_3m", [2.7, 7.5, 1.55]),
     ("s3_put_1k", [1.7, 3.5, 1.85]),
-    ("s3_put_12k", [2.7, 4.5, 3.2]),
-    ("s3_put_100k", [2.7, 4.5, 1.75]),
+    ("s3_put_12k", [1.7, 3.5, 1.1]),
+    ("s3_put_100k", [1.7, 3.5, 1.1]),
     ("s3_put_3m", [2.7, 9.5, 1.55]),
 ];
 
 /// For each cold read of the suite `waits`: its name, and the bounds of its round trips and its requests.
 const READ_BOUNDS: &[(&str, [f64; 2])] =
-    &[("read_1k", [1.7, 1.5]), ("read_12k", [2.7, 2.5]), ("read_100k", [2.7, 5.5])];
+    &[("read_1k", [0.7, 0.5]), ("read_12k", [1.7, 1.5]), ("read_100k", [1.7, 4.5])];
 
 /// Returns the upper bound for a row's median, if the row has one.
 pub fn of(suite: &str, row: &str, clients: u32) -> Option<f64> {

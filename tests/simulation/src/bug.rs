@@ -10,6 +10,7 @@ pub(crate) mod loans;
 mod local;
 mod tiers;
 pub(crate) mod versions;
+mod waiting;
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -19,7 +20,7 @@ use std::str::FromStr;
 use eggs_client_core::needs::Need;
 use eggs_machine::table::prefix_end;
 use eggs_machine::{Machine, Outcome, Row, Table, TableError, Tx};
-use eggs_proto::limits::{LEVEL, LEVEL_0_4_0, LEVEL_0_5_0, LEVEL_PAST, LEVEL_PLACEHOLDERS};
+use eggs_proto::limits::{LEVEL, LEVEL_0_4_0, LEVEL_0_5_0, LEVEL_0_6_0, LEVEL_PAST, LEVEL_PLACEHOLDERS};
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::{InodeId, Time, TransactionId, pb};
 use eggs_shard_core::ShardMachine;
@@ -385,6 +386,10 @@ bugs! {
     ThinsInDoubt = "thins-in-doubt", caught by Places, seed 3 of Backups;
     /// A follower acknowledges entries that arrive during a sync, although only the next sync covers them.
     AckBeforeSync = "ack-before-sync", caught by Consensus, seed 1;
+    /// A shard that moves waiting contents to blocks also lists those blocks as garbage.
+    MoveErasesBlocks = "move-erases-blocks", caught by Blocks, seed 1001;
+    /// Waiting contents are moved to blocks during the bucket's backup round.
+    MoveWithinRound = "move-within-round", caught by Offsite, seed 1001 of Offsite;
 }
 
 impl Bug {
@@ -498,6 +503,7 @@ impl Machine for BuggyShard {
                 holds::spoil(bug, tx, &op)?;
                 drives::spoil(bug, tx, &op)?;
                 tiers::spoil(bug, tx, &op)?;
+                waiting::spoil(bug, tx, &op)?;
                 backups::spoil(bug, tx, &op)?;
                 spoil_after(bug, tx, time, &op)?;
             }
@@ -532,14 +538,18 @@ fn as_old_program<T: Table + ?Sized>(
 /// Strips from a command everything that a release at `level` does not know.
 ///
 /// Release 0.1.0 does not know `SetLevel` or the operations of level 2. Placeholders were added in 0.3.0,
-/// file holders and the collection of attributes in 0.4.0, and fitted spans in 0.5.0. Level 6 adds nothing to
-/// shards.
+/// file holders and the collection of attributes in 0.4.0, fitted spans in 0.5.0, and waiting contents in
+/// 0.6.0.
 fn as_known_at(level: u32, command: &[u8]) -> Vec<u8> {
     let mut command = pb::ShardCommand::decode(command).unwrap_or_default();
     for op in command.ops.iter_mut().filter_map(|op| op.op.as_mut()) {
         op.op.take_if(|op| level < LEVEL_PAST && (is_local(op) || matches!(op, Op::SetLevel(_))));
         match &mut op.op {
-            Some(Op::PutSmall(put)) => put.placeholder &= level >= LEVEL_PLACEHOLDERS,
+            Some(Op::PutSmall(put)) => {
+                put.placeholder &= level >= LEVEL_PLACEHOLDERS;
+                put.moves_to.take_if(|_| level < LEVEL_0_6_0);
+            }
+            Some(Op::MoveToBlocks(_)) if level < LEVEL_0_6_0 => op.op = None,
             Some(Op::HoldFiles(hold)) if level < LEVEL_0_4_0 => hold.holder = 0,
             Some(Op::CollectAttributes(_)) if level < LEVEL_0_4_0 => op.op = None,
             Some(

@@ -45,6 +45,10 @@ use history::Outcome;
 use trace::Trace;
 use world::World;
 
+/// In the runs of this seed and of all higher ones, the contents of small files wait in the metadata until a
+/// janitor moves them to blocks.
+pub const WAITING_SEEDS_FROM: u64 = 1001;
+
 /// The operations that the clients of a run perform. Each kind has separate runs, so changing one kind does
 /// not change what a seed does for the others.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum)]

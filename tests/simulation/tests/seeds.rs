@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::thread;
 
-use eggs_simulation::{Bug, Failure, Options, Report, Totals, WorkloadKind, run};
+use eggs_simulation::{Bug, Failure, Options, Report, Totals, WAITING_SEEDS_FROM, WorkloadKind, run};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -118,6 +118,14 @@ fn concurrently_written_spans_survive_faults() {
     assert!(run_seeds(&options, &SEEDS).iter().any(|report| report.crashes > 0));
 }
 
+#[test]
+fn contents_that_wait_in_the_metadata_survive_faults_and_restores() {
+    for workload in [WorkloadKind::Loans, WorkloadKind::Backups, WorkloadKind::Offsite] {
+        let options = Options { workload, operations: 200, shards: 3, ..Options::default() };
+        run_seeds(&options, &[WAITING_SEEDS_FROM, WAITING_SEEDS_FROM + 1]);
+    }
+}
+
 fn run_seeds(options: &Options, seeds: &[u64]) -> Vec<Report> {
     let Options { workload, operations, shards, .. } = options;
     let reports = Mutex::new(Vec::new());
@@ -191,7 +199,8 @@ fn planted_bugs_are_caught() {
     // The following bugs are also caught early.
     let of_buckets = &[Bug::NamelessLenderLeftOut, Bug::RestripeWithinRound, Bug::ChangedFileIsNew];
     let stale_reads = &[Bug::WriteSkipsRecall, Bug::NewLeaderForgetsReaders, Bug::GrantInFlight];
-    let of_janitor = &[Bug::RefitErasesNew, Bug::ThinsInDoubt, Bug::GateForgetsGarbage];
+    let of_janitor =
+        &[Bug::RefitErasesNew, Bug::ThinsInDoubt, Bug::GateForgetsGarbage, Bug::MoveErasesBlocks];
     let always = early.chain(of_buckets).chain(stale_reads).chain(of_janitor).chain(&[Bug::AckBeforeSync]);
     let bugs = Bug::ALL.iter().step_by(stride).chain(always).collect::<BTreeSet<_>>();
     on_all_cores(bugs.into_iter().copied(), |bug| match catch(bug) {
@@ -213,7 +222,8 @@ fn planted_bugs_are_caught() {
 /// Most changes to a core crate change what a seed does, so other seeds are tried after the recorded one.
 fn catch(bug: Bug) -> Result<u64, String> {
     let options = Options { bug: Some(bug), ..Options::default() };
-    let others = (1..=BUG_SEEDS_MAX).filter(|&seed| seed != bug.seed());
+    let first = if bug.seed() < WAITING_SEEDS_FROM { 1 } else { WAITING_SEEDS_FROM };
+    let others = (first..first + BUG_SEEDS_MAX).filter(|&seed| seed != bug.seed());
     let seeds = std::iter::once(bug.seed()).chain(others);
     let mut fired = Vec::new();
     for failure in seeds.filter_map(|seed| run(seed, &options).err()).take(MISMATCHES_MAX) {
@@ -223,7 +233,7 @@ fn catch(bug: Bug) -> Result<u64, String> {
         fired.extend(first_of_each_check(&failure));
     }
     if fired.is_empty() {
-        fired.push(format!("  no check fired with seeds 1 to {BUG_SEEDS_MAX}"));
+        fired.push(format!("  no check fired with {BUG_SEEDS_MAX} seeds from {first} on"));
     }
     Err(format!("{bug}: expected {:?}\n{}", bug.check(), fired.join("\n")))
 }

@@ -13,7 +13,7 @@ use crate::test::{LongTests, Suite, UPGRADES};
 
 /// Simulation seeds that the regular tests do not run. A bug in shared references can lose data, so the
 /// `loans` workload gets many seeds.
-const SEEDS: [(&str, &str); 14] = [
+const SEEDS: [(&str, &str); 17] = [
     ("names", "9..25"),
     ("loans", "9..35"),
     ("links", "3..9"),
@@ -28,6 +28,10 @@ const SEEDS: [(&str, &str); 14] = [
     ("drives", "1..20"),
     ("versions", "5..25"),
     ("wide", "5..13"),
+    // With these seeds, the contents of small files wait in the metadata.
+    ("loans", "1001..1012"),
+    ("backups", "1001..1012"),
+    ("offsite", "1001..1006"),
 ];
 
 /// An environment variable and its value.

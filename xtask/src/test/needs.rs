@@ -64,7 +64,7 @@ pub const OF_SUITE: &[Need] = &[
         tests: &[
             "^upgrade::",
             "^root::(drives|full_disk|heavy_crash|limits)::",
-            "^root::mount::(cache::frozen_|outages::(dead_)?cache_disk|suites::)",
+            "^root::mount::(cache::frozen_|outages::(dead_)?cache_disk|suites::|waiting::closed_)",
             "^hosts::doctor::doctor_reports_real_faults",
             "^hosts::exactly_once::.*disk_is_full",
             "^hosts::sharing::all_janitors_move",

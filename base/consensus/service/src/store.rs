@@ -50,6 +50,8 @@ pub struct Reported {
     pub slow: Vec<pb::TransactionInfo>,
     /// The weight of each shard for load balancing. See [`eggs_proto::balance`].
     pub weights: BTreeMap<GroupId, u64>,
+    /// The size of the file contents that wait in each shard to be moved to blocks.
+    pub waiting_bytes: BTreeMap<GroupId, u64>,
     /// How the spans of each shard are spread over the disks, for the shards that have counted them.
     /// `disks_hash` identifies the disks on which the counts are based. See [`pb::LedGroup`].
     pub spans: BTreeMap<GroupId, pb::SpanCounts>,
@@ -382,7 +384,15 @@ impl Store {
             let spans = reported.spans.remove(&status.group);
             let (requests, busiest_directory) = self.loads.report(status.group);
             let disks_hash = reported.disks_hash;
-            pb::LedGroup { spans, disks_hash, requests, busiest_directory, ..led(status, weight) }
+            let waiting_bytes = reported.waiting_bytes.get(&status.group).copied().unwrap_or(0);
+            pb::LedGroup {
+                spans,
+                disks_hash,
+                requests,
+                busiest_directory,
+                waiting_bytes,
+                ..led(status, weight)
+            }
         });
         let led: Vec<pb::LedGroup> = led.collect();
         // Other hosts wait for each step of a membership change, so send the next heartbeat immediately until

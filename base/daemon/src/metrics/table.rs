@@ -269,6 +269,8 @@ sections! {
             "Blocks that were moved to another failure domain";
         Counter "eggs_janitor_restriped_bytes_total" [] "bytes":
             "Bytes of files that were rewritten for new policies";
+        Counter "eggs_janitor_moved_to_blocks_bytes_total" [] "bytes":
+            "Bytes of small files that were moved from the metadata to blocks";
         Counter "eggs_janitor_copied_to_bucket_bytes_total" [] "bytes":
             "Bytes of spans that got a copy in a bucket";
         Counter "eggs_janitor_dropped_from_disks_bytes_total" [] "bytes":

@@ -17,6 +17,7 @@ use super::jobs::HolderJobKind;
 use super::name_cache::{CachedDirectory, ListingProgress, NameCache};
 use super::predict::{NewInodeKind, Prediction, Predictor, as_move};
 use super::replay::{Late, ReplayStep, first_step};
+use super::reserved::declinable_name;
 use super::scope::{self, WriteScope};
 use super::{Change, HoldSequence, Now, Place, SharedState, Urgency};
 use crate::lease::Tenure;
@@ -170,8 +171,7 @@ pub(super) struct ShardHolder {
     pub sent: HoldSequence,
     /// The attributes that the target of the last queued hard link had before that link.
     linked: Option<pb::Attributes>,
-    /// The files that were written to pre-reserved block locations and whose link operations are still
-    /// queued, each with its directory and name.
+    /// The files whose queued publications the shard may decline, each with its directory and name.
     pub reserved: BTreeMap<InodeId, Place>,
     /// The time of the last queued change. `answered_at` is the time at which a read was last answered from
     /// the cache.
@@ -306,9 +306,10 @@ impl ShardHolder {
         let result = pb::WriteResult { result: Some(result), time: at };
         let is_old = self.queue.front().is_some_and(|front| now.steady > front.queued_at + AGE_MAX);
         let is_full = is_old || self.bytes > BYTES_MAX || self.queue.len() > ITEMS_MAX;
-        // A `LinkEden` (linking a file whose blocks were already written) is acknowledged only once it is
-        // durable, because only its writer has the contents and could store them again.
-        let waits = !defers || is_full || matches!(op, Op::LinkEden(_));
+        // A publication that the shard may decline is acknowledged only once it is durable, because only its
+        // writer can store the contents in another way.
+        let declinable = declinable_name(&op);
+        let waits = !defers || is_full || declinable.is_some();
         let bytes = if let Op::PutSmall(op) = &op { op.bytes.len() } else { 0 };
         let caller = if waits { ChangeCallerState::Waits } else { ChangeCallerState::Answered };
         let step = first_step(&op);
@@ -328,9 +329,8 @@ impl ShardHolder {
         };
         if let Op::LocalMkdir(op) = &op {
             self.burials.learn_parent(inode, InodeId(op.parent));
-        } else if let Op::LinkEden(op) = &op {
-            self.reserved.insert(inode, (InodeId(op.directory), op.name.clone()));
         }
+        self.reserved.extend(declinable.map(|name| (inode, name)));
         self.queue.push_back(HolderQueueItem {
             sequence,
             op,

@@ -28,6 +28,8 @@ const READ_FOR: Duration = Duration::from_secs(20);
 /// (holds), because each such operation lists a directory.
 const BATCH_OPS: usize = 256;
 const BATCH_HOLDS: usize = 8;
+/// Maximum size of the file contents in one write, which leaves room in the message for the other fields.
+const BATCH_BYTES: usize = 4 << 20;
 /// Approximate limit on the bytes of file contents whose blocks are written in one job.
 const STORE_BYTES: usize = 8 << 20;
 const PAGE_ENTRIES: u32 = 1024;
@@ -332,6 +334,7 @@ impl ShardHolder {
         let mut ops = Vec::new();
         let mut queued = Vec::new();
         let mut holds = 0;
+        let mut bytes = 0;
         let mut patience = Patience::Usual;
         // Delay sending a recent hard link at the end of the queue, because a following unlink may still turn
         // it into a move.
@@ -340,7 +343,10 @@ impl ShardHolder {
         let count = BATCH_OPS.min(self.queue.len() - usize::from(link.is_some()));
         for item in self.queue.iter().take(count).take_while(|item| !is_unstored(item)) {
             holds += usize::from(matches!(item.op, Op::TakeHold(_)));
-            if holds > BATCH_HOLDS {
+            if let Op::PutSmall(put) = &item.op {
+                bytes += put.bytes.len();
+            }
+            if holds > BATCH_HOLDS || bytes > BATCH_BYTES {
                 break;
             }
             let mut op = item.op.clone();

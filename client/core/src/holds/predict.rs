@@ -125,7 +125,7 @@ impl Predictor<'_> {
         } else if self.has_blocks {
             (NewInodeKind::WithBlocks, true)
         } else {
-            (NewInodeKind::Inline, op.bytes.len() <= INLINE_BYTES_MAX as usize)
+            (NewInodeKind::Inline, op.bytes.len() <= INLINE_BYTES_MAX as usize || op.moves_to.is_some())
         };
         if !is_plain || !fits {
             return None;
@@ -136,7 +136,7 @@ impl Predictor<'_> {
         let inode = (self.new_inode)(kind)?;
         file.crc = crc32fast::hash(&op.bytes);
         let prediction = self.publish(inode, &file, inherited_attributes);
-        if kind == NewInodeKind::Inline && !op.bytes.is_empty() {
+        if kind == NewInodeKind::Inline && !op.bytes.is_empty() && op.moves_to.is_none() {
             self.known.keep_contents(inode, &op.bytes);
         }
         // Store the mtime in the operation, so that a replay after the lease has ended keeps the mtime that

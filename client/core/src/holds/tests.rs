@@ -1,5 +1,5 @@
-//! Tests a holder against a fake shard, which accepts everything except reserved places and records the
-//! operations that it receives.
+//! Tests a holder against a fake shard, which accepts everything except reserved places and waiting
+//! contents, and records the operations that it receives.
 
 use eggs_proto::pb::write_result::Result as Written;
 use eggs_proto::{InodeType, ServiceError, ShardError};
@@ -72,6 +72,9 @@ impl World {
                 Written::Hold(pb::HoldReply { attributes, ..Default::default() })
             }
             Op::LinkEden(_) => Written::Error(ShardError::Expired.bare()),
+            Op::PutSmall(pb::PutSmall { moves_to: Some(_), .. }) => {
+                Written::Error(ShardError::TooLarge.bare())
+            }
             op => {
                 self.sent.push(op);
                 Written::Done(pb::Done {})
@@ -257,7 +260,6 @@ fn a_listing_with_a_hard_link_is_left_to_the_shard() {
 
 #[test]
 fn queue_continues_after_a_stale_reservation() {
-    let mut world = World::new(true);
     let link = pb::LinkEden {
         file: InodeId::new(InodeType::File, SHARD, 5).0,
         directory: directory(1).0,
@@ -265,7 +267,20 @@ fn queue_continues_after_a_stale_reservation() {
         contents: Some(pb::ReservedContents::default()),
         ..Default::default()
     };
-    let Change::Awaited(sequence) = world.change(&Op::LinkEden(link), Urgency::Usual) else {
+    assert_queue_continues_after(&Op::LinkEden(link));
+}
+
+#[test]
+fn queue_continues_after_declined_contents() {
+    let bytes = vec![7; 100_000].into();
+    let moves_to = Some(pb::PlannedLayout::default());
+    assert_queue_continues_after(&Op::PutSmall(pb::PutSmall { bytes, moves_to, ..put(directory(1), "f") }));
+}
+
+/// Queues a publication of the name `f` that the shard declines.
+fn assert_queue_continues_after(publication: &Op) {
+    let mut world = World::new(true);
+    let Change::Awaited(sequence) = world.change(publication, Urgency::Usual) else {
         panic!("it is not queued");
     };
     assert!(world.open("f").is_none());

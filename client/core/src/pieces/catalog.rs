@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use eggs_proto::limits::PIECES_MAX;
+use eggs_proto::limits::{PIECES_MAX, WAITING_FILE_BYTES_MAX};
 use eggs_proto::{InodeId, pb};
 
 use super::written::WrittenContents;
@@ -158,6 +158,13 @@ impl KnownFile {
             Some((_, span)) if offset < span.end() => Ok(span.clone()),
             _ => Err(Need::Spans { file, offset }.into()),
         }
+    }
+
+    /// Returns whether this is a plain file that is stored inline, although `rules` would store it in blocks.
+    fn may_be_waiting(&self, rules: &Rules) -> bool {
+        let sizes = u64::from(rules.inline_bytes_max()) + 1..=WAITING_FILE_BYTES_MAX.into();
+        let is_inline = |span: &Arc<StoredSpan>| matches!(span.body, Body::Inline(_));
+        self.composition.is_none() && sizes.contains(&self.sum.length) && self.spans.values().all(is_inline)
     }
 
     /// Returns the file offset up to which the list of shared ranges (pieces) has been fetched, or `None` if
@@ -326,6 +333,10 @@ impl Catalog {
             let is_written_by_them = known.written.as_ref().is_some_and(|written| *written.rules == *rules);
             if known.own().length > 0 && !is_written_by_them {
                 known.stored_span(file, 0)?;
+            }
+            // Only the writer of waiting contents knows the layout that they will get.
+            if known.may_be_waiting(rules) && !is_written_by_them {
+                return Ok(false);
             }
             match (known.spans.values().all(|span| span.follows(rules)), known.base) {
                 (true, Some(base)) => file = base,

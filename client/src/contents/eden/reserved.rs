@@ -26,9 +26,11 @@ use crate::types::{Published, Replace};
 /// Timeout for writing each MiB of a span to reserved blocks. Blocks that take longer are rewritten in the
 /// normal way, which can replace slow disks.
 const WRITE_TIMEOUT_PER_MIB: Duration = Duration::from_secs(2);
-/// The longest file that uses reserved blocks if a single host has all disks. Its blocks fill the reservations
-/// of RS(4,2).
-const ONE_HOST_BYTES_MAX: u64 = 4 << 20;
+/// The longest file that uses reserved blocks. Its blocks fill the reservations of RS(4,2).
+pub(crate) const RESERVED_FILE_BYTES_MAX: usize = 4 << 20;
+/// If the blocks of a long file have taken longer than this on several hosts, the next files are written in
+/// the normal way, which watches the progress of each block and avoids a slow host.
+const SLOW_WRITE: Duration = Duration::from_secs(1);
 
 /// A reservation of blocks that a writer has claimed. The reservation is abandoned when this value is
 /// dropped.
@@ -49,13 +51,6 @@ pub(super) struct ReservedLinkAttempt {
 }
 
 impl EdenFile {
-    /// Returns the size of the longest file that may use reserved blocks. With several hosts, longer files
-    /// take the normal way, which watches the progress of each block and avoids a slow host.
-    pub fn reserved_bytes_max(&self) -> u64 {
-        let has_one_host = self.client.shared.cached_map().writable.hosts == 1;
-        if has_one_host { ONE_HOST_BYTES_MAX } else { SMALL_FILE_BYTES_MAX }
-    }
-
     /// Claims reserved blocks for the file's only span, if the client has any.
     pub fn places(&self, storage: Storage) -> Result<Option<TakenReservation>> {
         let shared = &self.client.shared;
@@ -93,6 +88,7 @@ impl EdenFile {
         let writes = reservation.into_writes(&blocks);
         let first_block = writes.first().map(|write| write.block);
         let patience = WRITE_TIMEOUT_PER_MIB * encoded.size.div_ceil(1 << 20);
+        let began = shared.elapsed();
         let proofs = match shared.write_without_retry(writes, &encoded, patience).await {
             Ok(proofs) => proofs,
             Err(why) => {
@@ -101,6 +97,11 @@ impl EdenFile {
                 return Ok(None);
             }
         };
+        let may_have_slow_host =
+            u64::from(encoded.size) > SMALL_FILE_BYTES_MAX && shared.cached_map().writable.hosts > 1;
+        if may_have_slow_host && shared.elapsed() > began + SLOW_WRITE {
+            shared.places_failed(kind);
+        }
         let attributes = Some(self.attributes);
         let more = self.more.with_name.clone();
         let op = write_op::Op::LinkEden(pb::LinkEden {

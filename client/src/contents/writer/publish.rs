@@ -9,12 +9,14 @@ use eggs_client_core::crc::Crc;
 use eggs_client_core::encode::is_zero;
 use eggs_client_core::layout::Storage;
 use eggs_client_core::quota::Amount;
-use eggs_proto::pb::write_op;
+use eggs_client_core::waiting::{self, is_declined};
+use eggs_proto::pb::{write_op, write_result};
 use eggs_proto::{InodeId, Time, credit, pb, totals};
 use futures_util::future::BoxFuture;
 
 use super::{FileWriter, published};
 use crate::contents::eden::parked::Parked;
+use crate::contents::eden::reserved::RESERVED_FILE_BYTES_MAX;
 use crate::error::{ClientError, Refusal, Result, if_found};
 use crate::names::by_path::{check_name, done, is_changed};
 use crate::types::{CreateOptions, Death, MoreAttributes, Published, Replace};
@@ -128,6 +130,8 @@ impl FileWriter {
                 self.put(replace, expected).await
             } else if let Some(queued) = self.queue(replace, expected).await? {
                 Ok(queued)
+            } else if let Some(put) = self.put_waiting(replace, expected).await.transpose() {
+                put
             } else if let Some(linked) = self.link_reserved(replace, expected).await.transpose() {
                 linked
             } else {
@@ -203,7 +207,7 @@ impl FileWriter {
     }
 
     /// Builds a single operation that stores the whole file.
-    fn as_one(&self, replace: Replace, expected: InodeId) -> (Crc, write_op::Op) {
+    fn as_one(&self, replace: Replace, expected: InodeId) -> (Crc, pb::PutSmall) {
         let (sum, pieces) = self.eden.last_pieces.clone().unzip();
         let file =
             self.directory.put_small(self.name.clone(), Bytes::copy_from_slice(&self.buffer), &self.options);
@@ -215,15 +219,8 @@ impl FileWriter {
         let appends = self.eden.appends && !expected.is_null();
         let expected = expected.0;
         let file = pb::PutSmall { is_of_upload: self.eden.is_of_upload, ..file };
-        let op = write_op::Op::PutSmall(pb::PutSmall {
-            more,
-            replace,
-            expected,
-            pieces,
-            appends,
-            new_version: self.eden.new_version,
-            ..file
-        });
+        let new_version = self.eden.new_version;
+        let op = pb::PutSmall { more, replace, expected, pieces, appends, new_version, ..file };
         (sum.unwrap_or_else(|| Crc::of(&self.buffer)), op)
     }
 
@@ -249,9 +246,10 @@ impl FileWriter {
         {
             return Ok(None);
         }
-        let ((sum, op), policies) = (self.as_one(replace, expected), self.directory.policies().clone());
-        let queued =
-            shared.queue(self.directory.inode.shard(), &op, Urgency::WithBlocks(policies), shared.deadline());
+        let (sum, op) = self.as_one(replace, expected);
+        let op = write_op::Op::PutSmall(op);
+        let urgency = Urgency::WithBlocks(policies.clone());
+        let queued = shared.queue(self.directory.inode.shard(), &op, urgency, shared.deadline());
         queued.await?.map(|result| published(result, sum, &self.what)).transpose()
     }
 
@@ -262,7 +260,7 @@ impl FileWriter {
         expected: InodeId,
     ) -> BoxFuture<'_, Result<Option<Published>>> {
         Box::pin(async move {
-            if self.buffer.len() as u64 > self.eden.reserved_bytes_max() || is_zero(&self.buffer) {
+            if self.buffer.len() > RESERVED_FILE_BYTES_MAX || is_zero(&self.buffer) {
                 return Ok(None);
             }
             let storage = self.directory.rules.never_inline(self.buffer.len() as u32);
@@ -302,13 +300,66 @@ impl FileWriter {
     /// Makes a small file with one request.
     async fn put(&mut self, replace: Replace, expected: InodeId) -> Result<Published> {
         let (sum, op) = self.as_one(replace, expected);
-        let may_be_put = std::mem::replace(&mut self.may_be_put, true);
-        let result = self
-            .directory
-            .client
-            .shared
-            .write_fenced(self.directory.inode, op, self.eden.fence.as_ref())
-            .await?;
+        let may_be_put = self.may_be_put;
+        let result = self.send_put(op).await?;
+        self.finish_put(result, sum, expected, may_be_put).await
+    }
+
+    /// Publishes a small file with one request, and leaves it to the janitor to move the contents to blocks.
+    /// Returns `None` if the writer must store the blocks itself.
+    fn put_waiting(
+        &mut self,
+        replace: Replace,
+        expected: InodeId,
+    ) -> BoxFuture<'_, Result<Option<Published>>> {
+        Box::pin(async move {
+            let Some(layout) = self.planned_layout() else { return Ok(None) };
+            let (sum, op) = self.as_one(replace, expected);
+            let may_be_put = self.may_be_put;
+            let result = self.send_put(pb::PutSmall { moves_to: Some(layout), ..op }).await?;
+            if !matches!(&result.result, Some(write_result::Result::Error(error)) if is_declined(error)) {
+                return self.finish_put(result, sum, expected, may_be_put).await.map(Some);
+            }
+            let shared = &self.directory.client.shared;
+            *shared.waiting_paused_until.lock() = shared.elapsed() + waiting::PAUSE;
+            let found = if may_be_put { self.find_put(sum.length, sum.value, expected).await? } else { None };
+            self.may_be_put = false;
+            Ok(found)
+        })
+    }
+
+    /// Returns the layout to which the janitor should move the contents, if they may wait in the metadata.
+    fn planned_layout(&self) -> Option<pb::PlannedLayout> {
+        if !self.may_wait || self.eden.has_begun() || self.composer.is_planned() {
+            return None;
+        }
+        let shared = &self.directory.client.shared;
+        let map = shared.map();
+        // Only a write of blocks can spill to a bucket.
+        let may_spill = self.directory.spills() && map.has_bucket;
+        // After a request without a reply, only the same kind of request finds out what happened.
+        let is_paused = shared.elapsed() < *shared.waiting_paused_until.lock() && !self.may_be_put;
+        if !map.has_level_0_6_0 || may_spill || is_paused {
+            return None;
+        }
+        waiting::plan(&self.directory.rules, &self.buffer)
+    }
+
+    async fn send_put(&mut self, op: pb::PutSmall) -> Result<pb::WriteResult> {
+        self.may_be_put = true;
+        let op = write_op::Op::PutSmall(op);
+        self.directory.client.shared.write_fenced(self.directory.inode, op, self.eden.fence.as_ref()).await
+    }
+
+    /// Handles the result of a request that creates the file. `may_be_put` says whether an earlier such
+    /// request got no reply.
+    async fn finish_put(
+        &mut self,
+        result: pb::WriteResult,
+        sum: Crc,
+        expected: InodeId,
+        may_be_put: bool,
+    ) -> Result<Published> {
         let published = match published(result, sum, &self.what) {
             // The previous request may have been accepted, and its reply lost.
             Err(error) if may_be_put && error.refusal() == Some(Refusal::Changed) => {

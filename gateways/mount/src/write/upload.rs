@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use eggs_client::internal::Internal;
 use eggs_client::upkeep::strongest;
 use eggs_client::{
     AttributeChanges, ClientError, Directory, FileReader, FileWriter, Metadata, MoreAttributes,
@@ -164,6 +165,7 @@ impl VersionUpload {
         let mut writer =
             new.attributes(Some(self.given.new)).more_attributes(self.given.more.clone()).writer().await?;
         writer.limit_spans(self.shared.span_bytes_max(&directory));
+        Internal(&self.shared.client).let_contents_wait(&mut writer);
         let mut stream = UploadStream {
             writer,
             directory: directory.inode(),

@@ -3,6 +3,7 @@
 use std::time::SystemTime;
 
 use bytes::Bytes;
+use eggs_client::internal::Internal;
 use eggs_client::key_versions::VersionId;
 use eggs_client::{Directory, FileWriter, InodeId, Metadata, Published, Replace};
 use eggs_proto::InodeType;
@@ -124,6 +125,7 @@ impl Bucket {
         };
         let mut writer = new.size_hint(size).writer().await.s3()?;
         writer.may_move();
+        Internal(&self.caller.client).let_contents_wait(&mut writer);
         Ok(writer)
     }
 

@@ -33,6 +33,7 @@ pub(crate) mod lock_directory;
 pub(crate) mod lock_edge;
 pub(crate) mod lock_version;
 pub(crate) mod mark_area;
+pub(crate) mod move_to_blocks;
 pub(crate) mod place_replacements;
 pub(crate) mod propagate_totals;
 pub(crate) mod purge;

@@ -78,6 +78,7 @@ fn remove(
     file: InodeId,
     row: pb::FileRow,
 ) -> Result<Vec<InodeId>, TableError> {
+    context.drop_waiting(file)?;
     let spans = context.tx.first_rows(schema::SPAN, file.0, IMMEDIATE_DELETE_SPANS_MAX + 1)?;
     let mut left = spans.len() > IMMEDIATE_DELETE_SPANS_MAX;
     for (_, span) in &spans {

@@ -6,11 +6,14 @@ use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, SpecialFile, Tran
 
 use crate::context::{Answer, ApplyContext};
 use crate::publish::expect;
-use crate::{schema, span, versions, xattrs};
+use crate::{schema, span, versions, waiting, xattrs};
 
 pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: pb::PutSmall) -> Answer {
     context.check_fence(op.not_after)?;
     let kind = check_contents(&op)?;
+    if let Some(layout) = op.moves_to {
+        waiting::check(context.meta(), &op, layout)?;
+    }
     let (directory, directory_row, name) =
         context.destination((op.directory, &op.name), op.expected, op.more.as_ref())?;
     // The replacement rules depend only on the inode type, so any id of that type will do.
@@ -44,7 +47,9 @@ pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: pb::PutSmall) -> Ans
         context.grow(InodeId(op.expected), &mut row)?;
     }
     context.put_new(schema::file_key(file), &row);
-    if !op.bytes.is_empty() {
+    if let Some(layout) = op.moves_to {
+        context.start_waiting(file, &op.bytes, layout);
+    } else if !op.bytes.is_empty() {
         context.put_new(schema::span_key(file, sums.0 - 1), &span::inline(op.bytes, crc));
     }
     // Do not replace a real file with a placeholder: a name that passes from one file to the next must not be
@@ -72,7 +77,7 @@ fn check_contents(op: &pb::PutSmall) -> Result<InodeType, pb::Error> {
         };
     }
     if !op.symlink {
-        if op.bytes.len() > INLINE_BYTES_MAX as usize {
+        if op.bytes.len() > INLINE_BYTES_MAX as usize && op.moves_to.is_none() {
             return Err(ShardError::TooLarge.with(format_args!("{} bytes in one request", op.bytes.len())));
         }
         return Ok(InodeType::File);

@@ -39,8 +39,14 @@ pub(crate) fn apply(
         );
         return Err(ShardError::BadSpan.with(what).into());
     }
-    let old = spans(context, file, 0)?;
+    let mut old = spans(context, file, 0)?;
     spans(context, eden, usize::from(certified.is_some()))?;
+    let mut old_sums = pieces::own_sums(&published);
+    if context.waiting_row(file)?.is_some() {
+        context.drop_waiting(file)?;
+        old.clear();
+        old_sums = (0, 0);
+    }
     if let Some(span) = certified {
         context.append(eden, &mut row, span)?;
     }
@@ -49,7 +55,7 @@ pub(crate) fn apply(
     exchange(context, file, &old, eden, &new)?;
     context.note_file(file)?;
     [file, eden].into_iter().try_for_each(|file| context.count_file(file, 1))?;
-    (row.size, row.crc) = pieces::own_sums(&published);
+    (row.size, row.crc) = old_sums;
     published.hole_bytes = std::mem::take(&mut row.hole_bytes);
     context.drop_pieces(file, &mut published.composition, pieces::ROWS_MAX)?;
     published.unchecked_areas.clear();

@@ -196,7 +196,13 @@ impl<'a> GrowthCalculator<'a> {
             Op::PutSmall(op) => {
                 found.charge.is_of_upload = op.is_of_upload;
                 let name = NewEntryName { directory: op.directory, name: &op.name, replace: op.replace };
-                self.publish(name, op.expected, amount_put(op), found)?;
+                let least = self.publish(name, op.expected, amount_put(op), found)?;
+                // A fitted layout may get less parity than it has now, down to its minimum.
+                let lowest =
+                    |layout: pb::PlannedLayout| layout.fitting.map_or(layout.parity, |it| it.parity_min);
+                if op.moves_to.is_some_and(|layout| lowest(layout) < least) {
+                    found.refusal = Some(crate::waiting::declined("a quota may require more parity"));
+                }
             }
             Op::LinkEden(op) if op.parks => {
                 found.parity_min =

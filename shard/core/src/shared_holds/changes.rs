@@ -215,6 +215,7 @@ fn subjects<'a>(op: &'a Op, found: &mut Vec<ChangeTarget<'a>>) {
         | Op::PlaceReplacements(_)
         | Op::SwapBlocks(_)
         | Op::SwapSpan(_)
+        | Op::MoveToBlocks(_)
         | Op::RecordScrub(_)
         | Op::ForgetGarbage(_)
         | Op::Unmark(_)

@@ -28,4 +28,5 @@ mod support;
 mod tiers;
 mod totals;
 mod versions;
+mod waiting;
 mod writing;

@@ -173,6 +173,9 @@ impl Calls {
         file: &NewFile<'_>,
         until: u64,
     ) -> Result<Option<(pb::LinkReply, u64)>, FileError> {
+        if let Some(linked) = Box::pin(self.write_waiting(file, until)).await? {
+            return Ok(Some(linked));
+        }
         if let Some(linked) = Box::pin(self.write_reserved(file, until)).await? {
             return Ok(Some(linked));
         }

@@ -89,7 +89,7 @@ pub(crate) struct Findings {
     pub collected: usize,
     /// Inodes whose totals had not reached the root.
     pub unpropagated: usize,
-    /// Blocks to erase, loans to return and files to restripe.
+    /// Blocks to erase, loans to return, and files to restripe or to move to blocks.
     pub garbage: usize,
     /// The number of shards that did not reply, plus the blocks that should have been checked but were not.
     pub silent: usize,
@@ -239,6 +239,11 @@ impl Janitor {
         for shard in self.calls.port.cluster.shards() {
             if self.thorough && self.rounds <= 2 && self.calls.port.cluster.restores > 0 {
                 found.silent += usize::from(self.calls.end_recovery(shard, self.until()).await.is_err());
+            }
+            match Box::pin(self.calls.move_waiting(shard, &self.restripes)).await {
+                Ok(files) => found.garbage += files,
+                Err(FileError::Wrong(what)) => self.common.history.borrow_mut().fail(Check::Repair, what),
+                Err(_) => found.silent += 1,
             }
             match self.sweep(shard).await {
                 Ok(garbage) => found.garbage += garbage,

@@ -42,6 +42,7 @@ mod stealing;
 mod tiering;
 pub(crate) mod traps;
 mod versioning;
+mod waiting;
 pub(crate) mod workload;
 
 use std::pin::Pin;

@@ -61,6 +61,8 @@ pub(crate) struct Cluster {
     pub steps_lost: u32,
     pub bug: Option<Bug>,
     pub workload: WorkloadKind,
+    /// Whether the contents of small files wait in the metadata.
+    pub has_waiting: bool,
     /// The release that founded the cluster. Stores roll back to this release.
     pub founder: Release,
     /// Number of restores in this run, including the one that created this cluster.

@@ -107,6 +107,7 @@ impl World {
             steps_lost,
             bug: options.bug,
             workload: options.workload,
+            has_waiting: seed >= crate::WAITING_SEEDS_FROM,
             founder,
             restores: 0,
         };

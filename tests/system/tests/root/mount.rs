@@ -34,6 +34,7 @@ mod shared_holds;
 mod stopped;
 mod suites;
 mod syncing;
+mod waiting;
 mod writing;
 
 use std::ffi::OsStr;

@@ -1,10 +1,13 @@
 //! The upgrade from 0.5.0. A host can return to 0.5.0 until the last one is upgraded, and the cluster then
 //! switches to level 6.
 
+use eggs_client::Client;
+use eggs_client::internal::Internal;
 use eggs_daemon::VERSION;
 use eggs_proto::limits::LEVEL_0_5_0;
 use eggs_tests::{
-    Ctl, Process, TOO_LONG, Up, bytes, old_programs, runtime, scratch, until, until_level, until_upgraded,
+    Ctl, Daemons, Process, TOO_LONG, Up, bytes, old_programs, runtime, scratch, until, until_level,
+    until_upgraded,
 };
 
 use super::{Upgrade, an_earlier_version_is_refused, create_closed, formats, from_0_4_0, with_release};
@@ -90,4 +93,26 @@ fn mirror_degraded_by_0_5_0_is_reported_and_restored() {
     let _ = ctl.run(["status", "--wait"]).code(0);
     assert_eq!(parity(&ctl), 1);
     assert!(ctl.ok("cat /f").stdout == contents);
+}
+
+#[test]
+fn contents_that_wait_in_the_metadata_are_read_by_0_5_0() {
+    let folder = scratch();
+    let daemons = Daemons::start(folder.path());
+    let contents = bytes(100_000, 1);
+    let runtime = runtime();
+    let client =
+        runtime.block_on(Client::builder().address(daemons.shuckle().to_string()).connect()).unwrap();
+    until("the contents wait", TOO_LONG, || {
+        runtime.block_on(async {
+            let mut writer = client.make("/f").replace(eggs_client::Replace::File).writer().await.unwrap();
+            Internal(&client).let_contents_wait(&mut writer);
+            writer.write(&contents).await.unwrap();
+            let file = writer.finish().await.unwrap().inode;
+            client.spans(file).await.unwrap()[0].blocks.is_none().then_some(())
+        })
+    });
+    let old_ctl = daemons.ctl().with_programs(old_programs("0.5.0"));
+    assert!(old_ctl.ok("cat /f").stdout == contents);
+    old_ctl.ok("verify /f");
 }
