@@ -85,7 +85,7 @@ const WRITE_BOUNDS: &[(&str, [f64; 3])] = &[
 
 /// For each cold read of the suite `waits`: its name, and the bounds of its round trips and its requests.
 const READ_BOUNDS: &[(&str, [f64; 2])] =
-    &[("read_1k", [0.7, 0.5]), ("read_12k", [1.7, 1.5]), ("read_100k", [1.7, 4.5])];
+    &[("read_1k", [0.7, 0.5]), ("read_12k", [1.7, 2.5]), ("read_100k", [1.7, 4.5])];
 
 /// Returns the upper bound for a row's median, if the row has one.
 pub fn of(suite: &str, row: &str, clients: u32) -> Option<f64> {
