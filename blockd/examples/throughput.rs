@@ -204,7 +204,7 @@ async fn rpc_write_many(mut client: Client, disks: Vec<Identity>, first: u64, co
         }
     };
     let blocks = (first..first + count as u64).map(whole).collect();
-    let request = pb::WriteBlocksRequest { header: header(), blocks };
+    let request = pb::WriteBlocksRequest { header: header(), blocks, spans: Vec::new() };
     let reply = client.write_many(request).await.unwrap().into_inner();
     let proven = |result: &pb::ProvenBlock| matches!(result.result, Some(pb::proven_block::Result::Proof(_)));
     assert!(reply.error.is_none() && reply.results.iter().all(proven), "{:?}", reply.error);

@@ -24,6 +24,7 @@ use crate::limits::{
     for_memory,
 };
 use crate::service::{Service, reply_header};
+use crate::spans::WholeSpans;
 use crate::store::{Store, StoreError, Wanted};
 use crate::telemetry;
 use crate::transfer::outcome;
@@ -50,14 +51,18 @@ enum DiskWorkKind {
 }
 
 impl Service {
-    /// Writes several whole blocks; each is answered once it is durable (BL-1).
+    /// Writes several whole blocks, and the blocks of whole spans; each is answered once it is durable (BL-1).
     pub async fn write_many(&self, request: pb::WriteBlocksRequest) -> pb::WriteBlocksReply {
+        let pb::WriteBlocksRequest { header, mut blocks, spans } = request;
         let answers = async {
-            let bytes = request.blocks.iter().map(|block| block.data.len()).sum();
-            self.check_batch(request.header.as_ref(), request.blocks.len(), bytes)?;
+            let spans = WholeSpans::check(spans)?;
+            let bytes =
+                blocks.iter().map(|block| block.data.len()).fold(spans.bytes(), usize::saturating_add);
+            self.check_batch(header.as_ref(), blocks.len() + spans.blocks(), bytes)?;
             // Keep the memory reserved as long as any disk's thread uses it, because the request may be
             // cancelled before those threads finish.
             let memory = Arc::new(self.batch_memory(bytes)?);
+            blocks.extend(spans.into_blocks()?);
             let meter = Arc::clone(self.meter());
             let work = move |store: &Arc<Store>, blocks| {
                 let _held = &memory;
@@ -65,7 +70,7 @@ impl Service {
             };
             let in_bucket: InBucket<_, _> = |bucket, block| Box::pin(bucket.write_whole(block));
             Ok(all(self
-                .by_disk(request.blocks, |block| block.block_service, DiskWorkKind::Write, work, in_bucket)
+                .by_disk(blocks, |block| block.block_service, DiskWorkKind::Write, work, in_bucket)
                 .await))
         };
         let (error, results) = measured("write_many", Some(&self.meter().blocks), answers, proven).await;
@@ -365,7 +370,7 @@ fn all<T>(answers: Vec<Option<Answer<T>>>) -> Vec<Answer<T>> {
     answers.into_iter().map(|answer| answer.unwrap_or_else(none)).collect()
 }
 
-fn proven(answer: Answer<mac::Mac>) -> pb::ProvenBlock {
+pub(crate) fn proven(answer: Answer<mac::Mac>) -> pb::ProvenBlock {
     use pb::proven_block::Result::{Error, Proof};
     let result = match answer {
         Ok(proof) => Proof(Bytes::copy_from_slice(&proof)),

@@ -4,7 +4,7 @@
 //! of one disk), [`disk`] (a disk with its limits and its state: present, lost or not made yet), `opening`
 //! (all disks at a start), [`service`] (the requests, as plain functions of messages), `transfer` (a block
 //! between network and disk), `bucket` (a bucket in the place of a disk), `batch` (several blocks in one
-//! request), `backups` (the folder `backup`), `rpc` (gRPC around them), [`inspect`] and [`offline`] (a disk
+//! request), `spans` (blocks that the host computes from a span), `backups` (the folder `backup`), `rpc` (gRPC around them), [`inspect`] and [`offline`] (a disk
 //! without its daemon), `registration` (the reports to shuckle), [`args`] and `main.rs`.
 //!
 //! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
@@ -23,6 +23,7 @@ mod opening;
 mod registration;
 mod rpc;
 pub mod service;
+mod spans;
 pub mod store;
 mod telemetry;
 mod tickets;

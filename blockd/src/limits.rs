@@ -4,7 +4,8 @@
 //!   than the disks accept. Its requests wait there for a slot;
 //! - blocks being written: min(32 `n`, [`WRITES_MAX`]) × ([`PIECES_QUEUED`] + 3) megabytes, for the pieces
 //!   that are queued, being received, being aligned and being written. Our clients send smaller pieces. This
-//!   includes small blocks that are being gathered (256 KiB each) and the checksums of large ones (128 KiB);
+//!   includes small blocks that are being gathered (256 KiB each) and the checksums of large ones (128 KiB).
+//!   The blocks of a streamed span have pieces of 256 KiB, which leaves space for the span's current row;
 //! - blocks being read: min(32 `n`, [`READS_MAX`]) × ([`PIECES_QUEUED`] + 2) × [`READ_PIECE_BYTES`], and 2
 //!   MiB for each stream that a connection has not sent yet;
 //! - batch requests: [`BATCHES_BYTES_MAX`] of contents, doubled while they are arranged as records, and

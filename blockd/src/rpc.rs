@@ -2,6 +2,7 @@
 //! transport problem.
 
 use std::convert::Infallible;
+use std::future::{Ready, ready};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
@@ -13,6 +14,7 @@ use eggs_proto::access::Caller;
 use eggs_proto::limits::{CELL_PART_BYTES_MAX, ENVELOPE_BYTES_MAX, MESSAGE_BYTES_MAX};
 use eggs_proto::pb::block_calls_server::{BlockCalls, BlockCallsServer};
 use eggs_proto::pb::block_service_server::{BlockService, BlockServiceServer};
+use eggs_proto::pb::block_spans_server;
 use eggs_proto::{pb, permission};
 use eggs_wire::bulk;
 use futures_util::future::BoxFuture;
@@ -27,6 +29,8 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::limits::{BACKUPS_RECEIVED_MAX, BATCHES_RECEIVED_MAX, TRANSFER_MAX, WAIT_MAX, for_memory};
 use crate::service::Service;
 use crate::tickets::Tickets;
+
+const NO_SUCH_CALL: &str = "the block services have no such call";
 
 impl Service {
     /// Returns the service's routes, to be merged with other routes on one port. If the cluster does not
@@ -53,6 +57,7 @@ impl Service {
             BlockCallsServer::new(BlockRpc(self.clone())).max_decoding_message_size(ENVELOPE_BYTES_MAX);
         grpc(WithoutCopies(self.clone(), server))
             .merge(grpc(calls))
+            .merge(grpc(SpanRpc(self.clone())))
             .layer(from_fn_with_state(admission, admitted))
     }
 }
@@ -86,7 +91,7 @@ async fn admitted(
 ) -> axum::response::Response {
     let call = request.uri().path().rsplit('/').next().unwrap_or_default();
     let Some((needs, purpose)) = permission::of_block_call(call) else {
-        return Status::unimplemented("the block services have no such call").into_http();
+        return Status::unimplemented(NO_SUCH_CALL).into_http();
     };
     let daemon = if needs.secret { admission.daemon(&request) } else { None };
     let caller = daemon.unwrap_or_else(|| caller_of(request.extensions()));
@@ -153,6 +158,33 @@ impl tower::Service<axum::extract::Request> for WithoutCopies {
             }),
             _ => self.1.call(request),
         }
+    }
+}
+
+/// Serves `BlockSpans`, also without tonic's copies.
+#[derive(Clone)]
+struct SpanRpc(Service);
+
+impl NamedService for SpanRpc {
+    const NAME: &'static str = block_spans_server::SERVICE_NAME;
+}
+
+impl tower::Service<axum::extract::Request> for SpanRpc {
+    type Response = axum::http::Response<Body>;
+    type Error = Infallible;
+    type Future = Ready<Result<Self::Response, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: axum::extract::Request) -> Self::Future {
+        // The caller was authorized by the method's name, so no other name may lead to a write.
+        if request.uri().path() != bulk::WRITE_SPAN {
+            return ready(Ok(Status::unimplemented(NO_SUCH_CALL).into_http()));
+        }
+        let replies = self.0.write_span(bulk::parts(Body::new(request.into_body())));
+        ready(Ok(bulk::respond(ReceiverStream::new(replies))))
     }
 }
 

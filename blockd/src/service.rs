@@ -30,7 +30,7 @@ use crate::limits::{
 use crate::opening::{ForeignDiskAction, OpenOutcome, open_all, prepare};
 use crate::store::{OpenError, segment_path};
 use crate::telemetry;
-use crate::transfer::{forward, give, next_part, outcome, receive, send};
+use crate::transfer::{BlockWrite, WriterThread, forward, give, next_part, outcome, receive, send};
 
 /// Interval at which shutdown checks whether all threads have released the disks.
 const RELEASE_INTERVAL: Duration = Duration::from_millis(2);
@@ -281,41 +281,36 @@ impl Service {
         if let Some(bucket) = self.bucket(start.block_service) {
             return Box::pin(bucket.write(&start, &mut messages, deadline)).await;
         }
-        self.count_load(start.header.as_ref(), start.size.into());
-        let disk = self.disk(start.block_service)?;
-        let store = disk.store()?;
-        let what = || format!("block {} on {}", BlockId(start.block), disk.path().display());
-        let admission =
-            WriteAdmission::decide(store.identity(), &start).map_err(|error| Refusal::new(error, what()))?;
-        let place = self.acquire_write_slot(&disk).await?;
-        let (pieces, receiver) = mpsc::channel(PIECES_QUEUED);
-        let task = {
-            let disk = Arc::clone(&disk);
-            let meter = Arc::clone(self.meter());
-            tokio::task::spawn_blocking(move || {
-                let _place = place;
-                let result = receive(&store, admission, receiver).map_err(|error| disk.write_fault(&error));
-                if result.is_ok() {
-                    store.note_change();
-                    telemetry::written(
-                        &meter.written_bytes,
-                        store.identity().service,
-                        1,
-                        u64::from(admission.size),
-                    );
-                }
-                result
-            })
-        };
-        let forwarded = forward(&mut messages, &pieces, admission.size, deadline).await;
+        let BlockWrite { pieces, thread } = self.begin_write(&start).await?;
+        let forwarded = forward(&mut messages, &pieces, start.size, deadline).await;
         // Closing the queue ends the writer thread, whether or not the block is complete.
         drop(pieces);
-        let result = outcome(task, deadline, what).await;
-        match (forwarded, result) {
+        match (forwarded, thread.outcome(deadline).await) {
             // Report why the data ended early, which is more useful than the size mismatch.
             (Err(refusal), Err(Refusal { code: BlockError::WrongSize, .. })) => Err(refusal),
             (_, result) => result,
         }
+    }
+
+    /// Checks a block's certificate, waits for a slot on its disk, and starts the thread that writes it.
+    pub(crate) async fn begin_write(&self, start: &pb::WriteStart) -> Result<BlockWrite, Refusal> {
+        self.count_load(start.header.as_ref(), start.size.into());
+        let disk = self.disk(start.block_service)?;
+        let store = disk.store()?;
+        let what = format!("block {} on {}", BlockId(start.block), disk.path().display());
+        let admission =
+            WriteAdmission::decide(store.identity(), start).map_err(|error| Refusal::new(error, &what))?;
+        let place = self.acquire_write_slot(&disk).await?;
+        let (pieces, receiver) = mpsc::channel(PIECES_QUEUED);
+        let meter = Arc::clone(self.meter());
+        let task = tokio::task::spawn_blocking(move || {
+            let _place = place;
+            let proof = receive(&store, admission, receiver).map_err(|error| disk.write_fault(&error))?;
+            store.note_change();
+            telemetry::written(&meter.written_bytes, store.identity().service, 1, u64::from(admission.size));
+            Ok(proof)
+        });
+        Ok(BlockWrite { pieces, thread: WriterThread { task, what } })
     }
 
     /// Reads a range of a block. Sends the data in chunks followed by its CRC, or an error at any point

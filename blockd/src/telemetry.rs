@@ -15,10 +15,15 @@ use crate::store::Counters;
 pub fn done(name: &'static str, begun: Instant, refusal: Option<&Refusal>) {
     histogram!("eggs_block_seconds", "operation" => name).record(begun.elapsed().as_secs_f64());
     if let Some(refusal) = refusal {
-        // The names of the variants are few and fixed, so they can be a label.
-        counter!("eggs_block_errors_total", "operation" => name, "error" => format!("{:?}", refusal.code))
-            .increment(1);
+        refused(name, refusal);
     }
+}
+
+/// Counts an error of the operation `name`.
+pub fn refused(name: &'static str, refusal: &Refusal) {
+    // The names of the variants are few and fixed, so they can be a label.
+    counter!("eggs_block_errors_total", "operation" => name, "error" => format!("{:?}", refusal.code))
+        .increment(1);
 }
 
 pub fn written(total: &Count, service: BlockServiceId, blocks: u64, bytes: u64) {

@@ -19,20 +19,47 @@ use crate::disk::Refusal;
 use crate::limits::{READ_PIECE_BYTES, SILENCE_MAX};
 use crate::store::{Begun, Store, StoreError};
 
+/// A block whose write has begun.
+pub struct BlockWrite {
+    /// The queue for the block's bytes. Closing it early abandons the block.
+    pub pieces: mpsc::Sender<Bytes>,
+    pub thread: WriterThread,
+}
+
+/// The thread that writes one block to its disk.
+pub struct WriterThread {
+    pub task: JoinHandle<Result<mac::Mac, Refusal>>,
+    /// Names the block and its disk in errors.
+    pub what: String,
+}
+
+impl WriterThread {
+    /// Waits for the proof of the write.
+    pub async fn outcome(self, deadline: Instant) -> Result<mac::Mac, Refusal> {
+        outcome(self.task, deadline, || self.what.clone()).await
+    }
+}
+
 /// Returns the next message of a write, or `None` at the end of the stream.
-pub async fn next_part<S, E>(messages: &mut S, deadline: Instant) -> Result<Option<Part>, Refusal>
+pub async fn next_message<S, M, E>(messages: &mut S, deadline: Instant) -> Result<Option<M>, Refusal>
 where
-    S: Stream<Item = Result<pb::WriteBlockRequest, E>> + Unpin,
+    S: Stream<Item = Result<M, E>> + Unpin,
 {
     match timeout(wait(deadline), messages.next()).await {
         Err(_) => Err(Refusal::new(BlockError::Malformed, "the writer was idle for too long")),
         Ok(None) => Ok(None),
         Ok(Some(Err(_))) => Err(Refusal::new(BlockError::Malformed, "the writer aborted the transfer")),
-        Ok(Some(Ok(pb::WriteBlockRequest { part: None }))) => {
-            Err(Refusal::new(BlockError::Malformed, "a write message is empty"))
-        }
-        Ok(Some(Ok(pb::WriteBlockRequest { part }))) => Ok(part),
+        Ok(Some(Ok(message))) => Ok(Some(message)),
     }
+}
+
+/// Returns the contents of the next message of a block's write, or `None` at the end of the stream.
+pub async fn next_part<S, E>(messages: &mut S, deadline: Instant) -> Result<Option<Part>, Refusal>
+where
+    S: Stream<Item = Result<pb::WriteBlockRequest, E>> + Unpin,
+{
+    let empty = || Refusal::new(BlockError::Malformed, "a write message is empty");
+    next_message(messages, deadline).await?.map(|message| message.part.ok_or_else(empty)).transpose()
 }
 
 /// Passes data from the network to the disk's thread. Returns after the last byte rather than at the end of

@@ -44,6 +44,7 @@ sent! {
     CrossdirRequest CrossdirReply
     RegistryRequest RegistryReply
     WriteBlockRequest WriteBlockReply
+    WriteSpanRequest WriteSpanReply
     FetchBlockRequest FetchBlockReply
     EraseBlocksRequest EraseBlocksReply
     WriteBlocksRequest WriteBlocksReply

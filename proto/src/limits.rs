@@ -133,6 +133,9 @@ pub const STEPS_MAX: usize = 64;
 pub const STEPS_BYTES_MAX: usize = 64 << 10;
 /// Size of one data message of a block stream.
 pub const DATA_MESSAGE_BYTES: usize = 1 << 20;
+/// Maximum time that one disk may hold up the other blocks of a span that is streamed to its host. The host
+/// then continues without that disk's block.
+pub const SPAN_LAG_MAX: Duration = Duration::from_secs(2);
 /// Maximum number of entries or spans in one page of a listing.
 pub const PAGE_ENTRIES_MAX: u32 = 4096;
 pub const XATTR_NAME_BYTES_MAX: usize = 255;

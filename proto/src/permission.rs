@@ -216,7 +216,7 @@ impl registry_request::Op {
 pub fn of_block_call(name: &str) -> Option<(Needs, &'static str)> {
     match name {
         "Fetch" | "FetchMany" | "Open" | "Check" | "Stats" | "List" => Some((Needs::READER, purpose::READ)),
-        "Write" | "WriteMany" | "OpenWrites" | "Erase" => Some((Needs::WRITER, purpose::WRITE)),
+        "Write" | "WriteSpan" | "WriteMany" | "OpenWrites" | "Erase" => Some((Needs::WRITER, purpose::WRITE)),
         "Backup" => Some((Needs::DAEMON, purpose::MAINTAIN)),
         _ => None,
     }

@@ -6,7 +6,7 @@
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use eggs_proto::limits::{DATA_MESSAGE_BYTES, MESSAGE_BYTES_MAX};
-use eggs_proto::pb::{self, fetch_block_reply, write_block_request};
+use eggs_proto::pb::{self, fetch_block_reply, write_block_request, write_span_request};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt as _};
 use http::header::{CONTENT_TYPE, TE};
@@ -21,13 +21,14 @@ use tower::ServiceExt as _;
 use crate::channel::Channel;
 
 pub const WRITE: &str = "/eggs.v1.BlockService/Write";
+pub const WRITE_SPAN: &str = "/eggs.v1.BlockSpans/WriteSpan";
 pub const FETCH: &str = "/eggs.v1.BlockService/Fetch";
 pub const READ_PIECE: &str = "/eggs.v1.CacheService/Read";
 
 const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 /// Length of the gRPC prefix before each message, which holds a compression flag and the message length.
 const PREFIX_BYTES: usize = 5;
-/// The protobuf key of length-delimited field 2, which is the data field in both message types that carry
+/// The protobuf key of length-delimited field 2, which is the data field in all message types that carry
 /// data.
 const DATA_KEY: u8 = 0x12;
 /// Maximum size of the data field's header: the key plus the longest length varint.
@@ -46,6 +47,7 @@ pub trait Part: prost::Message + Default + 'static {
 impl Part for pb::FetchBlockRequest {}
 impl Part for pb::ReadPiece {}
 impl Part for pb::WriteBlockReply {}
+impl Part for pb::WriteSpanReply {}
 
 impl Part for pb::WriteBlockRequest {
     const OF_DATA: Option<fn(Bytes) -> Self> =
@@ -53,6 +55,15 @@ impl Part for pb::WriteBlockRequest {
 
     fn data(&self) -> Option<&Bytes> {
         if let Some(write_block_request::Part::Data(data)) = &self.part { Some(data) } else { None }
+    }
+}
+
+impl Part for pb::WriteSpanRequest {
+    const OF_DATA: Option<fn(Bytes) -> Self> =
+        Some(|data| Self { part: Some(write_span_request::Part::Data(data)) });
+
+    fn data(&self) -> Option<&Bytes> {
+        if let Some(write_span_request::Part::Data(data)) = &self.part { Some(data) } else { None }
     }
 }
 

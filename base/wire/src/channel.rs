@@ -64,6 +64,11 @@ impl Channel {
         Channel { inside: InProcessConnection::connect(address), ..self }
     }
 
+    /// Returns whether the channel bypasses the network.
+    pub fn is_in_process(&self) -> bool {
+        self.inside.is_some()
+    }
+
     /// Returns the access token (pass) that a request would present now.
     pub(crate) fn pass(&self) -> Option<HeaderValue> {
         self.trust.as_ref().and_then(Trust::pass)

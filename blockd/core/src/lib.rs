@@ -47,6 +47,9 @@
 //! - **BL-15** A disk's counter increases with the first heartbeat after a block was written or erased. It is
 //!   durable before it is reported. It is reset to 0 if the disk is opened with missing or truncated blocks.
 //! - **BL-16** After a write has failed, the disk is reported as read-only until a trial write has succeeded.
+//! - **BL-17** A block that its host computes from a span is admitted and checked like a block that was sent.
+//!   One disk holds up the other blocks of a streamed span for a bounded time, after which they continue
+//!   without it.
 //!
 //! Items added to this crate after 0.3.0 are internal, unless `client/api.txt` lists them.
 

@@ -6,4 +6,5 @@ mod disks;
 mod fence;
 mod registration;
 mod rpc;
+mod spans;
 mod support;

@@ -50,7 +50,7 @@ pub async fn write_many(
     blocks: Vec<pb::WholeBlock>,
 ) -> Vec<Result<Bytes, BlockError>> {
     let count = blocks.len();
-    let request = pb::WriteBlocksRequest { header: Some(header()), blocks };
+    let request = pb::WriteBlocksRequest { header: Some(header()), blocks, spans: Vec::new() };
     let reply = match client.clone().write_many(request).await {
         Ok(reply) => reply.into_inner(),
         // The service rejected the request without reading it.

@@ -74,6 +74,16 @@ impl Code {
         Ok(())
     }
 
+    /// Computes one parity cell of a stripe. `number` counts the parity cells from 0.
+    pub(crate) fn parity_cell(&self, data: &[&[u8]], number: usize) -> Result<Vec<u8>, CodeError> {
+        let length = data.first().map_or(0, |cell| cell.len());
+        let sound = data.len() == self.data && data.iter().all(|cell| cell.len() == length);
+        let row = self.rows.get(number).filter(|_| sound).ok_or(CodeError::Cells)?;
+        let mut cell = vec![0; length];
+        products::sum_of_products(row, data, &mut cell);
+        Ok(cell)
+    }
+
     /// Computes the data or parity cells whose indexes are in `wanted`. `there` lists existing cells with
     /// their indexes, and must have exactly as many cells as the code has data cells.
     pub fn rebuild(&self, there: &[(usize, &[u8])], wanted: &[usize]) -> Result<Vec<Vec<u8>>, CodeError> {

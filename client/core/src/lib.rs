@@ -95,6 +95,7 @@ pub mod code;
 pub mod crc;
 pub mod edges;
 pub mod encode;
+pub mod fanout;
 pub mod fetch_queue;
 pub mod holds;
 pub mod keepalive;

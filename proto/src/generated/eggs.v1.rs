@@ -10136,6 +10136,73 @@ pub mod write_block_reply {
         Proof(::prost::bytes::Bytes),
     }
 }
+/// The layout of a span, and the blocks that a host should compute from the span's bytes.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SpanFanout {
+    #[prost(uint32, tag = "1")]
+    pub data: u32,
+    #[prost(uint32, tag = "2")]
+    pub parity: u32,
+    #[prost(uint32, tag = "3")]
+    pub stripes: u32,
+    #[prost(uint32, tag = "4")]
+    pub cell_size: u32,
+    /// The length of the span. Its padding is not sent.
+    #[prost(uint32, tag = "5")]
+    pub size: u32,
+    /// Blocks for disks of this host, each with a different index.
+    #[prost(message, repeated, tag = "6")]
+    pub blocks: ::prost::alloc::vec::Vec<FanoutBlock>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FanoutBlock {
+    /// The block's position in its span. The data blocks come first.
+    #[prost(uint32, tag = "1")]
+    pub index: u32,
+    #[prost(fixed64, tag = "2")]
+    pub block_service: u64,
+    #[prost(fixed64, tag = "3")]
+    pub block: u64,
+    #[prost(fixed32, tag = "4")]
+    pub crc: u32,
+    #[prost(bytes = "bytes", tag = "5")]
+    pub certificate: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WriteSpanRequest {
+    #[prost(oneof = "write_span_request::Part", tags = "1, 2")]
+    pub part: ::core::option::Option<write_span_request::Part>,
+}
+/// Nested message and enum types in `WriteSpanRequest`.
+pub mod write_span_request {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Part {
+        #[prost(message, tag = "1")]
+        Start(super::WriteSpanStart),
+        #[prost(bytes, tag = "2")]
+        Data(::prost::bytes::Bytes),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WriteSpanStart {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    #[prost(message, optional, tag = "2")]
+    pub fanout: ::core::option::Option<SpanFanout>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WriteSpanReply {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<ReplyHeader>,
+    /// Set if the whole request has failed. No further reply follows.
+    #[prost(message, optional, tag = "2")]
+    pub error: ::core::option::Option<Error>,
+    /// The `FanoutBlock.index` of the block that `result` belongs to.
+    #[prost(uint32, tag = "3")]
+    pub index: u32,
+    #[prost(message, optional, tag = "4")]
+    pub result: ::core::option::Option<ProvenBlock>,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FetchBlockRequest {
     #[prost(message, optional, tag = "1")]
@@ -10217,6 +10284,18 @@ pub struct WriteBlocksRequest {
     /// Blocks for disks of this host. Together they must fit into one message.
     #[prost(message, repeated, tag = "2")]
     pub blocks: ::prost::alloc::vec::Vec<WholeBlock>,
+    /// Spans from which the host computes further blocks. Hosts running 0.5.0 ignore these, and return no results
+    /// for them.
+    #[prost(message, repeated, tag = "3")]
+    pub spans: ::prost::alloc::vec::Vec<WholeSpan>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WholeSpan {
+    #[prost(message, optional, tag = "1")]
+    pub fanout: ::core::option::Option<SpanFanout>,
+    /// The bytes of the span, in their order in the file.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub data: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WholeBlock {
@@ -10237,7 +10316,7 @@ pub struct WriteBlocksReply {
     pub header: ::core::option::Option<ReplyHeader>,
     #[prost(message, optional, tag = "2")]
     pub error: ::core::option::Option<Error>,
-    /// One per block, in order.
+    /// One per block, in order: first those of `blocks`, then those of each span.
     #[prost(message, repeated, tag = "3")]
     pub results: ::prost::alloc::vec::Vec<ProvenBlock>,
 }
@@ -11792,6 +11871,321 @@ pub mod block_calls_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "eggs.v1.BlockCalls";
     impl<T> tonic::server::NamedService for BlockCallsServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// Generated client implementations.
+#[cfg(feature = "rpc")]
+pub mod block_spans_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Writes of long spans, for which the host computes mirrors and parity. Hosts running 0.5.0 do not support it.
+    #[derive(Debug, Clone)]
+    pub struct BlockSpansClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl BlockSpansClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> BlockSpansClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> BlockSpansClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            BlockSpansClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Writes several blocks of one span. The request is a WriteSpanStart, then the bytes of the span in rows
+        /// (docs/internals/formats.md). Each block gets one reply, as soon as the block is durable or has failed.
+        pub async fn write_span(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::WriteSpanRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::WriteSpanReply>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::MessageCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/eggs.v1.BlockSpans/WriteSpan",
+            );
+            let mut req = request.into_streaming_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("eggs.v1.BlockSpans", "WriteSpan"));
+            self.inner.streaming(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+#[cfg(feature = "rpc")]
+pub mod block_spans_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with BlockSpansServer.
+    #[async_trait]
+    pub trait BlockSpans: std::marker::Send + std::marker::Sync + 'static {
+        /// Server streaming response type for the WriteSpan method.
+        type WriteSpanStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::WriteSpanReply, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Writes several blocks of one span. The request is a WriteSpanStart, then the bytes of the span in rows
+        /// (docs/internals/formats.md). Each block gets one reply, as soon as the block is durable or has failed.
+        async fn write_span(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::WriteSpanRequest>>,
+        ) -> std::result::Result<tonic::Response<Self::WriteSpanStream>, tonic::Status>;
+    }
+    /// Writes of long spans, for which the host computes mirrors and parity. Hosts running 0.5.0 do not support it.
+    #[derive(Debug)]
+    pub struct BlockSpansServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> BlockSpansServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for BlockSpansServer<T>
+    where
+        T: BlockSpans,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/eggs.v1.BlockSpans/WriteSpan" => {
+                    #[allow(non_camel_case_types)]
+                    struct WriteSpanSvc<T: BlockSpans>(pub Arc<T>);
+                    impl<
+                        T: BlockSpans,
+                    > tonic::server::StreamingService<super::WriteSpanRequest>
+                    for WriteSpanSvc<T> {
+                        type Response = super::WriteSpanReply;
+                        type ResponseStream = T::WriteSpanStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                tonic::Streaming<super::WriteSpanRequest>,
+                            >,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as BlockSpans>::write_span(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = WriteSpanSvc(inner);
+                        let codec = crate::codec::MessageCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for BlockSpansServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "eggs.v1.BlockSpans";
+    impl<T> tonic::server::NamedService for BlockSpansServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

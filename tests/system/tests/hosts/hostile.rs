@@ -23,7 +23,7 @@ pub const SHARD: &str = "/eggs.v1.ShardService/Call";
 pub const STEPS: &str = "/eggs.v1.StepService/Call";
 pub const CROSSDIR: &str = "/eggs.v1.CrossdirService/Call";
 pub const REGISTRY: &str = "/eggs.v1.RegistryService/Call";
-pub const BLOCKS: [&str; 8] = [
+pub const BLOCKS: [&str; 9] = [
     "/eggs.v1.BlockService/Write",
     "/eggs.v1.BlockService/Fetch",
     "/eggs.v1.BlockService/Erase",
@@ -32,6 +32,7 @@ pub const BLOCKS: [&str; 8] = [
     "/eggs.v1.BlockService/Check",
     "/eggs.v1.BlockService/Stats",
     "/eggs.v1.BlockCalls/OpenWrites",
+    "/eggs.v1.BlockSpans/WriteSpan",
 ];
 /// Limit on a daemon's peak memory, however much data is announced or sent.
 const MEMORY_MAX_KIB: u64 = 1 << 20;
@@ -292,7 +293,10 @@ fn throw_requests(target: Target, paths: &[&str], known: &TargetClusterIds, coun
         let what = format!("request {n} of {} bytes to {path}", body.len());
         match path {
             SHARD | CROSSDIR | REGISTRY => assert!(message.is_some() || too_large, "{what}: {answer:?}"),
-            path => assert!(answer.is_some() || [BLOCKS[0], BLOCKS[7]].contains(&path), "{what}: no answer"),
+            path => assert!(
+                answer.is_some() || [BLOCKS[0], BLOCKS[7], BLOCKS[8]].contains(&path),
+                "{what}: no answer"
+            ),
         }
     }
     assert_lives(target, &format!("{count} requests to {paths:?}"));

@@ -160,9 +160,9 @@ fn each_role_may_call_only_its_permitted_operations() {
             let blocks = caller.blocks().await;
             let refused = blocks.map(|code| matches!(code, Code::Unauthenticated | Code::PermissionDenied));
             let expected = match role {
-                Role::Stranger => [true; 8],
-                Role::Reader => [true, false, true, true, false, false, true, false],
-                _ => [false; 8],
+                Role::Stranger => [true; 9],
+                Role::Reader => [true, false, true, true, false, false, true, true, false],
+                _ => [false; 9],
             };
             assert_eq!(refused, expected, "{role:?}: {blocks:?}");
         }

@@ -8,6 +8,7 @@ use eggs_proto::limits::PROTOCOL_VERSION;
 use eggs_proto::pass::{self, Pass};
 use eggs_proto::pb::block_calls_client::BlockCallsClient;
 use eggs_proto::pb::block_service_client::BlockServiceClient;
+use eggs_proto::pb::block_spans_client::BlockSpansClient;
 use eggs_proto::pb::crossdir_service_client::CrossdirServiceClient;
 use eggs_proto::pb::registry_service_client::RegistryServiceClient;
 use eggs_proto::pb::shard_service_client::ShardServiceClient;
@@ -166,11 +167,13 @@ impl Plain {
     }
 
     /// Makes each block service call with an empty request, and returns the status codes.
-    pub async fn blocks(&self) -> [Code; 8] {
+    pub async fn blocks(&self) -> [Code; 9] {
         let mut client = BlockServiceClient::new(self.channel.clone());
         let parts = tokio_stream::iter([pb::WriteBlockRequest::default()]);
         let mut calls = BlockCallsClient::new(self.channel.clone());
         let envelopes = tokio_stream::iter([pb::Envelope::default()]);
+        let mut spans = BlockSpansClient::new(self.channel.clone());
+        let span_parts = tokio_stream::iter([pb::WriteSpanRequest::default()]);
         [
             code(client.write(self.request(parts)).await),
             code(client.fetch(self.request(pb::FetchBlockRequest::default())).await),
@@ -179,6 +182,7 @@ impl Plain {
             code(client.fetch_many(self.request(pb::FetchBlocksRequest::default())).await),
             code(client.check(self.request(pb::CheckBlocksRequest::default())).await),
             code(calls.open_writes(self.request(envelopes)).await),
+            code(spans.write_span(self.request(span_parts)).await),
             code(client.stats(self.request(pb::BlockStatsRequest::default())).await),
         ]
     }

@@ -44,6 +44,7 @@ fn web_page_cannot_modify_an_open_cluster() {
         ("shard", "StepService/Call"),
         ("crossdir", "CrossdirService/Call"),
         ("blockd-a", "BlockService/Erase"),
+        ("blockd-a", "BlockSpans/WriteSpan"),
     ] {
         for (headers, expected) in [
             ("content-type: text/plain\r\norigin: http://other.example\r\n", 403),

@@ -12,6 +12,7 @@ impl Requests {
         let header = self.header();
         let message = match path.rsplit('/').next().expect("a name") {
             "Write" => return self.block_write(services).iter().map(Message::encode_to_vec).collect(),
+            "WriteSpan" => return self.span_write(services).iter().map(Message::encode_to_vec).collect(),
             "Fetch" => self.block_fetch(services).encode_to_vec(),
             "Erase" => self.block_erase(services).encode_to_vec(),
             "WriteMany" => {
@@ -22,7 +23,9 @@ impl Requests {
                     certificate: this.bytes(),
                     data: this.bytes(),
                 });
-                pb::WriteBlocksRequest { header, blocks }.encode_to_vec()
+                let spans = self
+                    .many(|this| pb::WholeSpan { fanout: Some(this.fanout(services)), data: this.bytes() });
+                pb::WriteBlocksRequest { header, blocks, spans }.encode_to_vec()
             }
             "OpenWrites" => {
                 let envelope = |_| {
@@ -74,6 +77,34 @@ impl Requests {
             parts.reverse();
         }
         parts.into_iter().map(|part| pb::WriteBlockRequest { part: Some(part) }).collect()
+    }
+
+    fn span_write(&mut self, services: &[u64]) -> Vec<pb::WriteSpanRequest> {
+        use pb::write_span_request::Part;
+        let start = pb::WriteSpanStart { header: self.header(), fanout: Some(self.fanout(services)) };
+        let mut parts = vec![Part::Start(start), Part::Data(self.bytes())];
+        if self.rng.random_bool(0.2) {
+            parts.reverse();
+        }
+        parts.into_iter().map(|part| pb::WriteSpanRequest { part: Some(part) }).collect()
+    }
+
+    fn fanout(&mut self, services: &[u64]) -> pb::SpanFanout {
+        let blocks = self.many(|this| pb::FanoutBlock {
+            index: this.u32(),
+            block_service: this.service(services),
+            block: this.u64(),
+            crc: this.u32(),
+            certificate: this.bytes(),
+        });
+        pb::SpanFanout {
+            data: self.u32(),
+            parity: self.u32(),
+            stripes: self.u32(),
+            cell_size: self.u32(),
+            size: self.u32(),
+            blocks,
+        }
     }
 
     fn block_fetch(&mut self, services: &[u64]) -> pb::FetchBlockRequest {
