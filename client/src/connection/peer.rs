@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use eggs_client_core::fetch_queue::FetchQueue;
 use eggs_wire::{AddressError, Calls, Channel, Purpose, Trust};
@@ -66,6 +66,8 @@ pub(crate) struct DaemonConnections {
     /// A stream of calls over the `bulk` connection, for fetching short blocks.
     pub block_fetches: ConnectionPool<Calls>,
     pub fetch_queue: Arc<Mutex<FetchQueue<oneshot::Sender<()>>>>,
+    /// When the daemon last turned out to be too old to compute blocks from a span.
+    pub lacked_fanout_at: Arc<Mutex<Option<Instant>>>,
 }
 
 impl DaemonConnections {
@@ -150,5 +152,6 @@ pub(crate) fn connect(
         block_writes,
         block_fetches,
         fetch_queue: Arc::default(),
+        lacked_fanout_at: Arc::default(),
     })
 }

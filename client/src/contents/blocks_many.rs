@@ -9,11 +9,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use eggs_client_core::encode::Encoded;
+use eggs_client_core::fanout::{describe, expanded_bytes};
 use eggs_client_core::read::FetchFailure;
 use eggs_client_core::slow_hosts::{CallEnd, CompletedCall};
+use eggs_client_core::write::WriteBlock;
 use eggs_proto::limits::MESSAGE_BYTES_MAX;
 use eggs_proto::pb::{self, fetched_range, proven_block};
-use eggs_proto::{BlockError, BlockServiceId, ServiceError};
+use eggs_proto::{BlockError, BlockId, BlockServiceId, ServiceError};
 use eggs_wire::{entropy, reason};
 use eggs_wire_core::retry::Backoff;
 use futures_util::{StreamExt, stream};
@@ -24,13 +27,15 @@ use crate::batches::{BatchLimits, in_order, split_into_batches};
 use crate::connection::peer::DaemonConnections;
 use crate::connection::shared::ClientShared;
 use crate::contents::blocks::{client, fetch_failure, no_answer_message};
+use crate::contents::blocks_fanout::FanoutSplit;
+use crate::contents::reader::join;
 use crate::error::block_error_message;
 use crate::metrics::MeasuredRequestKind;
 
 /// Maximum block data in one request or reply. Together with the per-block metadata, this stays well below
 /// the message size limit.
 pub(crate) const REQUEST_BYTES_MAX: usize = 4 << 20;
-/// Maximum number of blocks in one request.
+/// Maximum number of blocks, or of parcels, in one request.
 const REQUEST_BLOCKS_MAX: usize = 1024;
 /// Maximum number of requests in flight for one call.
 const REQUESTS_IN_FLIGHT: usize = 4;
@@ -52,89 +57,186 @@ pub enum NotWritten {
 
 const BY_BYTES: BatchLimits = BatchLimits { bytes_max: REQUEST_BYTES_MAX, items_max: REQUEST_BLOCKS_MAX };
 
+/// Blocks of one span that go to one host in a batched write.
+#[derive(Clone)]
+pub(crate) struct Parcel<'a> {
+    pub span: &'a Encoded,
+    pub blocks: Vec<WriteBlock>,
+}
+
+impl Parcel<'_> {
+    pub fn first_disk(&self) -> BlockServiceId {
+        self.blocks.first().map_or(BlockServiceId(0), |block| block.service)
+    }
+
+    /// Returns how much of `REQUEST_BYTES_MAX` a parcel from [`ClientShared::batch_parcels`] takes.
+    fn weight(&self) -> usize {
+        match &self.blocks[..] {
+            [block] => block.size as usize,
+            _ => whole_span_weight(self.span),
+        }
+    }
+}
+
+/// Returns how much of `REQUEST_BYTES_MAX` a span takes if its host computes the blocks. A host accepts twice
+/// that limit in computed blocks.
+fn whole_span_weight(span: &Encoded) -> usize {
+    expanded_bytes(span.layout).div_ceil(2).max(span.size as usize)
+}
+
+/// Returns whether a span may be sent in one message to a host that computes its blocks.
+pub(super) fn fits_message(span: &Encoded) -> bool {
+    whole_span_weight(span) <= REQUEST_BYTES_MAX
+}
+
 impl ClientShared {
-    /// Writes whole blocks. Returns the write proof of each block.
+    /// Divides the blocks of a span into parcels for [`ClientShared::write_many`].
+    pub fn batch_parcels<'a>(
+        &self,
+        blocks: impl Iterator<Item = WriteBlock>,
+        span: &'a Encoded,
+    ) -> Vec<Parcel<'a>> {
+        let FanoutSplit { mut computed, mut sent } = self.split_for_fanout(blocks, span);
+        if !fits_message(span) {
+            sent.extend(computed.drain(..).flatten());
+        }
+        let groups = computed.into_iter().chain(sent.into_iter().map(|block| vec![block]));
+        groups.map(|blocks| Parcel { span, blocks }).collect()
+    }
+
+    /// Writes the blocks of many short spans. Returns the write proof of each block, in order.
     pub fn write_many<'a>(
         self: &'a Arc<Self>,
-        blocks: Vec<pb::WholeBlock>,
+        parcels: Vec<Parcel<'a>>,
     ) -> BoxFuture<'a, Vec<Result<Bytes, NotWritten>>> {
         Box::pin(async move {
-            let about = |block: &pb::WholeBlock| (block.block_service, block.data.len());
-            let write = |peer: DaemonConnections, blocks: Vec<pb::WholeBlock>| {
-                let service = BlockServiceId(blocks.first().map_or(0, |block| block.block_service));
-                self.unless_silent(service, self.write_to(peer, blocks))
+            let counts: Vec<usize> = parcels.iter().map(|parcel| parcel.blocks.len()).collect();
+            let about = |parcel: &Parcel<'_>| (parcel.first_disk().0, parcel.weight());
+            let write = |peer: DaemonConnections, parcels: Vec<Parcel<'a>>| {
+                let service = parcels.first().map_or(BlockServiceId(0), Parcel::first_disk);
+                self.unless_silent(service, self.write_to(peer, parcels))
             };
             let results =
-                self.send_batched(MeasuredRequestKind::BlockWrite, blocks, about, &BY_BYTES, write).await;
+                self.send_batched(MeasuredRequestKind::BlockWrite, parcels, about, &BY_BYTES, write).await;
             let proof = |result: pb::ProvenBlock| match &result.result {
                 Some(proven_block::Result::Error(error)) if is_busy(error) => {
                     Err(NotWritten::Busy(block_error_message(error)))
                 }
                 _ => proof_of(result).map_err(NotWritten::Failed),
             };
-            results.into_iter().map(|result| result.map_err(NotWritten::Failed).and_then(proof)).collect()
+            let mut proofs = Vec::new();
+            for (result, count) in results.into_iter().zip(counts) {
+                match result {
+                    Ok(answers) => proofs.extend(answers.into_iter().map(proof)),
+                    Err(why) => proofs.extend((0..count).map(|_| Err(NotWritten::Failed(why.clone())))),
+                }
+            }
+            proofs
         })
     }
 
-    /// Writes blocks to one host. Blocks that are rejected as busy are retried in a batch again, because
-    /// separate requests would add to the load.
+    /// Writes parcels to one host, and returns the results of each parcel's blocks. Blocks that are rejected as
+    /// busy are retried in a batch again, because separate requests would add to the load.
     async fn write_to(
         self: &Arc<Self>,
         peer: DaemonConnections,
-        blocks: Vec<pb::WholeBlock>,
-    ) -> Result<Vec<pb::ProvenBlock>, String> {
+        parcels: Vec<Parcel<'_>>,
+    ) -> Result<Vec<Vec<pb::ProvenBlock>>, String> {
         let started = Instant::now();
         let mut backoff = Backoff::default();
-        let mut results: Vec<pb::ProvenBlock> = blocks.iter().map(|_| pb::ProvenBlock::default()).collect();
-        let mut left: Vec<usize> = (0..blocks.len()).collect();
+        let mut results = BTreeMap::<BlockId, pb::ProvenBlock>::new();
+        let mut left = parcels.clone();
         loop {
-            let asked = left.iter().map(|&n| blocks[n].clone()).collect();
-            match self.write_to_once(&peer, asked).await {
-                Err(why) if left.len() == blocks.len() => return Err(why),
-                // The blocks that are not in `left` already have their results, so only fail the rest.
+            let asked = left.iter().flat_map(|parcel| &parcel.blocks).map(|block| block.block);
+            let asked: Vec<BlockId> = asked.collect();
+            match self.write_to_once(&peer, &left).await {
+                Ok(answers) => results.extend(asked.into_iter().zip(answers)),
+                Err(why) if asked.len() >= results.len() => return Err(why),
+                // The other blocks already have their results, so only fail the rest.
                 Err(why) => {
-                    tracing::debug!(blocks = left.len(), %why, "no reply to the remainder of a multi-block request");
-                    let failed = |&n: &usize| results[n] = pb::ProvenBlock::default();
-                    left.iter().for_each(failed);
-                    return Ok(results);
-                }
-                Ok(answers) => {
-                    for (&n, answer) in left.iter().zip(answers) {
-                        if matches!(answer.result, Some(proven_block::Result::Proof(_))) {
-                            self.counters.block_bytes_written.add(blocks[n].data.len() as u64);
-                        }
-                        results[n] = answer;
-                    }
-                    left.retain(|&n| matches!(&results[n].result, Some(proven_block::Result::Error(error)) if is_busy(error)));
+                    tracing::debug!(blocks = asked.len(), %why, "no reply to the remainder of a multi-block request");
+                    results.extend(asked.into_iter().map(|block| (block, pb::ProvenBlock::default())));
                 }
             }
             let pause = backoff.pause(entropy());
             let elapsed = started.elapsed() + pause;
-            left.retain(|&n| elapsed <= self.busy_patience(BlockServiceId(blocks[n].block_service)));
+            let is_retried = |block: &WriteBlock| {
+                let result = results.get(&block.block).and_then(|answer| answer.result.as_ref());
+                matches!(result, Some(proven_block::Result::Error(error)) if is_busy(error))
+                    && elapsed <= self.busy_patience(block.service)
+            };
+            left.iter_mut().for_each(|parcel| parcel.blocks.retain(is_retried));
+            left.retain(|parcel| !parcel.blocks.is_empty());
             if left.is_empty() {
-                return Ok(results);
+                break;
             }
             tokio::time::sleep(pause).await;
             self.counters.retried(MeasuredRequestKind::BlockWrite);
         }
+        let mut result_of = |block: &WriteBlock| results.remove(&block.block).unwrap_or_default();
+        Ok(parcels.iter().map(|parcel| parcel.blocks.iter().map(&mut result_of).collect()).collect())
     }
 
-    /// Sends one batched write to a host. If the host is overloaded, every block gets a busy error.
+    /// Sends one batched write to a host, and returns a result for each block, in order. If the host is
+    /// overloaded, every block gets a busy error.
     pub(super) async fn write_to_once(
         &self,
         peer: &DaemonConnections,
-        blocks: Vec<pb::WholeBlock>,
+        parcels: &[Parcel<'_>],
     ) -> Result<Vec<pb::ProvenBlock>, String> {
-        let patience =
-            blocks.iter().map(|block| self.write_patience(BlockServiceId(block.block_service))).max();
+        let blocks = || parcels.iter().flat_map(|parcel| &parcel.blocks);
+        let mut request = pb::WriteBlocksRequest { header: Some(self.header()), ..Default::default() };
+        // For each block, whether the host computes it from a span.
+        let mut are_computed = Vec::new();
+        for &Parcel { span, ref blocks } in parcels {
+            let is_computed = fits_message(span) && self.fans_out(peer, span, blocks.len());
+            are_computed.extend(blocks.iter().map(|_| is_computed));
+            if is_computed {
+                request
+                    .spans
+                    .push(pb::WholeSpan { fanout: Some(describe(span, blocks)), data: span.bytes() });
+            } else {
+                request.blocks.extend(blocks.iter().map(|block| whole_block(block, span)));
+            }
+        }
+        let sent_blocks = request.blocks.len();
+        let disks: Vec<BlockServiceId> = blocks().map(|block| block.service).collect();
+        let mut of_blocks = self.call_write_many(peer, request, &disks).await?;
+        if of_blocks.len() == sent_blocks && sent_blocks < disks.len() {
+            return Err(peer.note_lacks_fanout());
+        }
+        if of_blocks.len() != disks.len() {
+            return Err("wrong number of results".to_owned());
+        }
+        let mut of_spans = of_blocks.split_off(sent_blocks).into_iter();
+        let mut of_blocks = of_blocks.into_iter();
+        let next = |is_computed| if is_computed { of_spans.next() } else { of_blocks.next() };
+        let answers: Vec<pb::ProvenBlock> = are_computed.into_iter().filter_map(next).collect();
+        blocks().zip(&answers).for_each(|(block, answer)| self.count_written(block, answer));
+        Ok(answers)
+    }
+
+    /// Counts a block's bytes as written if `answer` is a proof.
+    pub(super) fn count_written(&self, block: &WriteBlock, answer: &pb::ProvenBlock) {
+        if matches!(answer.result, Some(proven_block::Result::Proof(_))) {
+            self.counters.block_bytes_written.add(block.size.into());
+        }
+    }
+
+    /// Calls `WriteMany`, and records the call's duration. `disks` has the disk of each block.
+    async fn call_write_many(
+        &self,
+        peer: &DaemonConnections,
+        request: pb::WriteBlocksRequest,
+        disks: &[BlockServiceId],
+    ) -> Result<Vec<pb::ProvenBlock>, String> {
+        let patience = disks.iter().map(|&disk| self.write_patience(disk)).max();
         let patience = patience.unwrap_or(self.options.block_timeout);
-        let asked = blocks.len();
         let all_busy =
-            |busy| vec![pb::ProvenBlock { result: Some(proven_block::Result::Error(busy)) }; asked];
-        let disks = blocks.iter().map(|block| BlockServiceId(block.block_service)).collect::<Vec<_>>();
-        let bytes = blocks.iter().map(|block| block.data.len() as u32).sum();
+            |busy| vec![pb::ProvenBlock { result: Some(proven_block::Result::Error(busy)) }; disks.len()];
+        let of_blocks = request.blocks.iter().map(|block| block.data.len() as u32);
+        let bytes = of_blocks.chain(request.spans.iter().map(|span| span.data.len() as u32)).sum();
         let began = self.elapsed();
-        let request = pb::WriteBlocksRequest { header: Some(self.header()), blocks };
         let writing = async {
             match peer.block_writes.for_call().call(&request).await? {
                 Some(reply) => Ok(reply),
@@ -148,7 +250,7 @@ impl ClientShared {
         // A broken connection says nothing about the speed of its host.
         if !matches!(ended, Ok(Err(_))) {
             let end = if ended.is_ok() { CallEnd::Answered } else { CallEnd::TimedOut };
-            self.short_write_ended(&disks, CompletedCall { bytes, began, ended: self.elapsed(), end });
+            self.short_write_ended(disks, CompletedCall { bytes, began, ended: self.elapsed(), end });
         }
         let reply: pb::WriteBlocksReply = match ended {
             Err(_) => return Err(no_answer_message(patience)),
@@ -163,7 +265,6 @@ impl ClientShared {
         match reply.error {
             Some(error) if is_busy(&error) => Ok(all_busy(error)),
             Some(error) => Err(block_error_message(&error)),
-            None if reply.results.len() != asked => Err("wrong number of results".to_owned()),
             None => Ok(reply.results),
         }
     }
@@ -330,6 +431,16 @@ async fn within<R>(
         Err(_) => Err(no_answer_message(patience)),
         Ok(Err(status)) => Err(reason(&status)),
         Ok(Ok(reply)) => Ok(reply.into_inner()),
+    }
+}
+
+fn whole_block(block: &WriteBlock, span: &Encoded) -> pb::WholeBlock {
+    pb::WholeBlock {
+        block_service: block.service.0,
+        block: block.block.0,
+        crc: block.crc,
+        certificate: block.certificate.clone(),
+        data: join(span.slices(block.index)),
     }
 }
 

@@ -1,6 +1,7 @@
 //! Reads, writes and verifies file contents and the blocks that store them.
 
 pub(crate) mod blocks;
+pub(crate) mod blocks_fanout;
 pub(crate) mod blocks_many;
 pub(crate) mod blocks_together;
 pub(crate) mod buffers;

@@ -36,7 +36,6 @@ use crate::connection::lease::PAUSE;
 use crate::contents::blocks_many::NotWritten;
 use crate::contents::eden::{PreparedSpan, SpareBuffers};
 use crate::contents::local_file::blocking;
-use crate::contents::reader::join;
 use crate::contents::span_writer::{SpanWriter, eden_reply};
 use crate::contents::unpublished::Unpublished;
 use crate::contents::writer::{FileWriter, published};
@@ -328,21 +327,15 @@ impl Directory {
         answers: &mut Answers,
     ) -> Vec<(PlacedFile, Vec<Bytes>)> {
         let mut blocks: Vec<(usize, WriteBlock)> = Vec::new();
-        let mut whole = Vec::new();
+        let mut parcels = Vec::new();
         for (at, file) in placed.iter_mut().enumerate() {
             let Some((machine, encoded)) = &mut file.blocks else { continue };
-            for block in machine.writes() {
-                whole.push(pb::WholeBlock {
-                    block_service: block.service.0,
-                    block: block.block.0,
-                    crc: block.crc,
-                    certificate: block.certificate.clone(),
-                    data: join(encoded.slices(block.index)),
-                });
-                blocks.push((at, block));
+            for parcel in self.client.shared.batch_parcels(machine.writes(), encoded) {
+                blocks.extend(parcel.blocks.iter().map(|block| (at, block.clone())));
+                parcels.push(parcel);
             }
         }
-        let results = self.client.shared.write_many(whole).await;
+        let results = self.client.shared.write_many(parcels).await;
         // Blocks to be written again one by one.
         let mut again: Vec<Vec<WriteBlock>> = placed.iter().map(|_| Vec::new()).collect();
         let mut crowded: BTreeSet<usize> = BTreeSet::new();

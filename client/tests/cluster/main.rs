@@ -1,5 +1,6 @@
 //! Tests of the client library against a whole cluster that runs in this process.
 
+mod fanout;
 mod large;
 mod leaders;
 mod metrics;

@@ -72,15 +72,15 @@ const WRITE_BOUNDS: &[(&str, [f64; 3])] = &[
     ("create_1k", [1.7, 1.5, 1.6]),
     ("create_12k", [1.7, 1.5, 1.1]),
     ("create_100k", [1.7, 1.5, 1.1]),
-    ("create_3m", [2.7, 7.5, 1.55]),
+    ("create_3m", [2.7, 3.5, 1.02]),
     ("exclusive_1k", [1.7, 1.5, 1.6]),
     ("exclusive_12k", [1.7, 1.5, 1.1]),
     ("exclusive_100k", [1.7, 1.5, 1.1]),
-    ("exclusive_3m", [2.7, 7.5, 1.55]),
+    ("exclusive_3m", [2.7, 3.5, 1.02]),
     ("s3_put_1k", [1.7, 3.5, 1.85]),
     ("s3_put_12k", [1.7, 3.5, 1.1]),
     ("s3_put_100k", [1.7, 3.5, 1.1]),
-    ("s3_put_3m", [2.7, 9.5, 1.55]),
+    ("s3_put_3m", [2.7, 4.5, 1.02]),
 ];
 
 /// For each cold read of the suite `waits`: its name, and the bounds of its round trips and its requests.
