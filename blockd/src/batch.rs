@@ -56,8 +56,7 @@ impl Service {
         let pb::WriteBlocksRequest { header, mut blocks, spans } = request;
         let answers = async {
             let spans = WholeSpans::check(spans)?;
-            let bytes =
-                blocks.iter().map(|block| block.data.len()).fold(spans.bytes(), usize::saturating_add);
+            let bytes = spans.bytes + blocks.iter().map(|block| block.data.len()).sum::<usize>();
             self.check_batch(header.as_ref(), blocks.len() + spans.blocks(), bytes)?;
             // Keep the memory reserved as long as any disk's thread uses it, because the request may be
             // cancelled before those threads finish.

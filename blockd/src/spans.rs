@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
 use eggs_client_core::fanout::{Fanout, FanoutError, expanded_bytes};
-use eggs_proto::limits::{BLOCKS_PER_SPAN_MAX, DATA_MESSAGE_BYTES, SPAN_LAG_MAX};
+use eggs_proto::limits::{BLOCKS_PER_SPAN_MAX, CELL_BYTES_MIN, DATA_MESSAGE_BYTES, SPAN_LAG_MAX};
 use eggs_proto::pb::write_span_request::Part;
 use eggs_proto::{BlockError, mac, pb};
 use futures_util::Stream;
@@ -18,7 +18,7 @@ use tokio::time::timeout;
 
 use crate::batch::proven;
 use crate::disk::Refusal;
-use crate::limits::TRANSFER_MAX;
+use crate::limits::{BATCH_BYTES_MAX, TRANSFER_MAX};
 use crate::service::{Service, reply_header};
 use crate::telemetry;
 use crate::transfer::{BlockWrite, WriterThread, next_message};
@@ -38,7 +38,11 @@ fn invalid_span(error: FanoutError) -> Refusal {
 }
 
 /// The spans of a batch request, with valid descriptions.
-pub(crate) struct WholeSpans(Vec<CheckedSpan>);
+pub(crate) struct WholeSpans {
+    spans: Vec<CheckedSpan>,
+    /// The memory that must be reserved before the blocks are computed.
+    pub bytes: usize,
+}
 
 struct CheckedSpan {
     fanout: Fanout,
@@ -48,28 +52,32 @@ struct CheckedSpan {
 
 impl WholeSpans {
     pub fn check(spans: Vec<pb::WholeSpan>) -> Result<WholeSpans, Refusal> {
-        let check = |span: pb::WholeSpan| {
+        let mut checked = WholeSpans { spans: Vec::new(), bytes: 0 };
+        for span in spans {
             let described = span.fanout.unwrap_or_default();
             let fanout = Fanout::new(&described).map_err(invalid_span)?;
-            Ok(CheckedSpan { fanout, blocks: described.blocks, data: span.data })
-        };
-        spans.into_iter().map(check).collect::<Result<_, _>>().map(WholeSpans)
+            // Even a tiny span needs its own coding matrix, so each block counts as at least one usual cell.
+            let bytes_min = fanout.layout().blocks() * CELL_BYTES_MIN as usize;
+            checked.bytes = checked.bytes.saturating_add(expanded_bytes(fanout.layout()).max(bytes_min));
+            if checked.bytes > BATCH_BYTES_MAX {
+                return Err(malformed(format!(
+                    "spans with more than {BATCH_BYTES_MAX} bytes of blocks in one request"
+                )));
+            }
+            checked.spans.push(CheckedSpan { fanout, blocks: described.blocks, data: span.data });
+        }
+        Ok(checked)
     }
 
     /// Returns the number of blocks to write.
     pub fn blocks(&self) -> usize {
-        self.0.iter().map(|span| span.blocks.len()).sum()
-    }
-
-    /// Returns the memory that must be reserved before the blocks are computed.
-    pub fn bytes(&self) -> usize {
-        self.0.iter().map(|span| expanded_bytes(span.fanout.layout())).fold(0, usize::saturating_add)
+        self.spans.iter().map(|span| span.blocks.len()).sum()
     }
 
     /// Computes the blocks of all spans, in order.
     pub fn into_blocks(self) -> Result<Vec<pb::WholeBlock>, Refusal> {
         let mut whole = Vec::with_capacity(self.blocks());
-        for span in self.0 {
+        for span in self.spans {
             let indexes: Vec<usize> = span.blocks.iter().map(|block| block.index as usize).collect();
             let contents = span.fanout.blocks(&span.data, &indexes).map_err(invalid_span)?;
             for (block, data) in span.blocks.into_iter().zip(contents) {
