@@ -9,7 +9,7 @@ use crate::steps::cargo;
 /// The workspace's crates, grouped into layers (ranks) from lowest to highest. A crate may import only crates
 /// of earlier ranks.
 const RANKS: &[&[&str]] = &[
-    &["eggs-proto", "eggs-glob"],
+    &["eggs-proto", "eggs-galois", "eggs-glob"],
     &["eggs-machine", "eggs-client-core", "eggs-rules"],
     &[
         "eggs-backup-core",
@@ -138,7 +138,7 @@ fn may_import(name: &str, import: &str) -> bool {
 /// Returns whether a crate must be pure, meaning that the same input gives the same output on every machine.
 fn is_pure(name: &str) -> bool {
     name.ends_with("-core")
-        || ["eggs-proto", "eggs-rules", "eggs-machine", "eggs-crossdir-model"].contains(&name)
+        || ["eggs-proto", "eggs-galois", "eggs-rules", "eggs-machine", "eggs-crossdir-model"].contains(&name)
 }
 
 fn wrong(packages: &[WorkspacePackage]) -> Vec<String> {

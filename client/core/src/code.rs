@@ -2,9 +2,7 @@
 //!
 //! The matrix and the arithmetic come from that crate. Rebuilding is implemented here, because the crate
 //! needs every shard to be mutable, so all existing cells would have to be copied to compute a missing one.
-//! The sums for encoding and rebuilding are computed in [`products`].
-
-mod products;
+//! The sums for encoding and rebuilding are computed in [`eggs_galois`].
 
 use eggs_proto::limits::{DATA_BLOCKS_MAX, PARITY_BLOCKS_MAX};
 use reed_solomon_erasure::galois_8::{self, ReedSolomon};
@@ -68,7 +66,7 @@ impl Code {
             let piece = at..length.min(at + PIECE);
             let data: Vec<&[u8]> = data.iter().map(|cell| &cell[piece.clone()]).collect();
             for (row, parity) in self.rows.iter().zip(&mut *parity) {
-                products::sum_of_products(row, &data, &mut parity[piece.clone()]);
+                eggs_galois::sum_of_products(row, &data, &mut parity[piece.clone()]);
             }
         }
         Ok(())
@@ -80,7 +78,7 @@ impl Code {
         let sound = data.len() == self.data && data.iter().all(|cell| cell.len() == length);
         let row = self.rows.get(number).filter(|_| sound).ok_or(CodeError::Cells)?;
         let mut cell = vec![0; length];
-        products::sum_of_products(row, data, &mut cell);
+        eggs_galois::sum_of_products(row, data, &mut cell);
         Ok(cell)
     }
 
@@ -122,7 +120,7 @@ fn combine(factors: &[u8], cells: &[(usize, &[u8])], length: usize) -> Vec<u8> {
     let needed = factors.iter().zip(cells).filter(|(factor, _)| **factor != 0);
     let (factors, cells): (Vec<u8>, Vec<&[u8]>) = needed.map(|(&factor, &(_, cell))| (factor, cell)).unzip();
     let mut sum = vec![0; length];
-    products::sum_of_products(&factors, &cells, &mut sum);
+    eggs_galois::sum_of_products(&factors, &cells, &mut sum);
     sum
 }
 

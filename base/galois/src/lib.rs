@@ -1,12 +1,15 @@
 //! Sums of products over GF(2^8), using the fastest instructions that this processor has.
 //!
+//! This is a separate crate so that development builds can optimise it, since every byte of a large file passes
+//! through it. The crate is internal, and `eggs_client_core::code` has its tests.
+//!
 //! The Reed–Solomon crate's own fast code for x86-64 is compiled for processors from 2013 and later, and
 //! crashes on older ones. On aarch64 it runs everywhere (`Cargo.toml`).
 
 use reed_solomon_erasure::galois_8;
 
 /// Fills `sum` with the sum of the cells, each multiplied by its factor. All cells must be as long as `sum`.
-pub(super) fn sum_of_products(factors: &[u8], cells: &[&[u8]], sum: &mut [u8]) {
+pub fn sum_of_products(factors: &[u8], cells: &[&[u8]], sum: &mut [u8]) {
     let done = vectors(factors, cells, sum);
     let rest = &mut sum[done..];
     rest.fill(0);
