@@ -66,6 +66,9 @@ messages! {
     // Files of backups.
     BackupManifest BackupRecord
 
+    // The journal of a mount.
+    JournalOwner JournalRecord
+
     // Rows of all groups, of shards, of the coordinator and of the registry.
     AppliedRow Membership SessionRow
     ArchivedXattrsRow

@@ -15,7 +15,8 @@ use crate::limits::{
 };
 use crate::lineage::Lineage;
 use crate::pb::{
-    BlockPolicy, BlockRule, Policies, Retention, SnapshotPolicy, SpanPolicy, SpanRule, StripePolicy,
+    BlockPolicy, BlockRule, Durability, Policies, Retention, SnapshotPolicy, SpanPolicy, SpanRule,
+    StripePolicy,
 };
 use crate::{InodeId, retention};
 
@@ -112,6 +113,20 @@ pub fn set_share(own: &mut Policies, share: Option<bool>) {
     if self::share(own) != share {
         let retention = Retention { share, ..retention::own(own).unwrap_or_default() };
         own.retention = (retention != Retention::default()).then_some(retention);
+    }
+}
+
+/// Returns the policy `durable`, if it is set.
+pub fn durable(policies: &Policies) -> Option<Durability> {
+    Some(policies.retention.as_ref()?.durable()).filter(|&durable| durable != Durability::Unspecified)
+}
+
+/// Returns a value of the policy `durable` as users type it.
+pub fn durable_name(durable: Durability) -> &'static str {
+    match durable {
+        Durability::Unspecified => "unset",
+        Durability::Close => "close",
+        Durability::Fsync => "fsync",
     }
 }
 

@@ -203,7 +203,8 @@ pub fn inherit(near: Option<Retention>, far: Option<&Retention>) -> Option<Reten
     quotas.extend(&far.quotas);
     let versioning = Versioning::inherit(near.versioning, far.versioning.as_ref());
     let share = near.share.or(far.share);
-    Some(Retention { kept, before: Vec::new(), share, tiers, quotas, versioning, defaults: None })
+    let durable = if near.durable == 0 { far.durable } else { near.durable };
+    Some(Retention { kept, before: Vec::new(), share, tiers, quotas, versioning, defaults: None, durable })
 }
 
 /// Validates retention settings, and returns a human-readable error if one is invalid.
@@ -253,7 +254,7 @@ pub fn changed_with(
     now: Time,
     at_once: bool,
 ) -> Result<Option<Retention>, String> {
-    let Retention { kept, mut before, share, tiers, quotas, versioning, defaults: _ } =
+    let Retention { kept, mut before, share, tiers, quotas, versioning, defaults: _, durable } =
         retention.unwrap_or_default();
     let former = kept.unwrap_or_default();
     let change = |kept: Kept| {
@@ -297,7 +298,7 @@ pub fn changed_with(
     }
     let says_nothing = kept == Kept::default() && before.is_empty();
     let kept = (!says_nothing).then_some(kept);
-    let retention = Retention { kept, before, share, tiers, quotas, versioning, defaults: None };
+    let retention = Retention { kept, before, share, tiers, quotas, versioning, defaults: None, durable };
     Ok((retention != Retention::default()).then_some(retention))
 }
 

@@ -74,6 +74,8 @@ pub fn check_may_end(
         "its quota, which needs the role admin in the whole cluster"
     } else if is_of_admin && role_in(areas) < Role::Admin {
         "its retention or its policy share, which needs the role admin"
+    } else if policy::durable(own).is_some() && role_in(areas) < Role::Admin {
+        "its policy durable, which needs the role admin"
     } else {
         return Ok(());
     };

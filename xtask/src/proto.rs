@@ -25,9 +25,9 @@ mod tests {
     const CODE: &str = "proto/src/generated/eggs.v1.rs";
 
     /// The `.proto` files, in the order in which their messages appear in the generated code.
-    const FILES: [&str; 13] = [
+    const FILES: [&str; 14] = [
         "common", "backup", "shard", "crossdir", "registry", "block", "log", "storage", "peer", "login",
-        "cache", "history", "doubt",
+        "cache", "history", "doubt", "journal",
     ];
 
     /// `eggs-proto` has gRPC only with this feature.

@@ -61,6 +61,7 @@ impl LifetimeChange {
             now: self.at_once,
             versioning: self.versioning.into(),
             versioning_changes: Vec::new(),
+            durable: None,
         }
     }
 }

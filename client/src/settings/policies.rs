@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
-use eggs_proto::pb::VersioningChange;
+use eggs_proto::limits::LEVEL_0_6_0;
 use eggs_proto::pb::write_op::Op;
+use eggs_proto::pb::{Durability, VersioningChange};
 use eggs_proto::retention::{self, Lifetime, Word};
 use eggs_proto::{InodeId, pb, policy, totals};
 
 use super::lifetimes::LifetimeChange;
 use crate::Client;
-use crate::error::Result;
+use crate::error::{ClientError, Result};
 use crate::totals::limits::Limits;
 use crate::types::{KeptPast, Policies, PolicyKind};
 
@@ -24,6 +25,28 @@ pub(super) enum SinglePolicy {
     Quota(Limits),
     Lifetime(Lifetime, u64),
     Versioning(VersioningChange),
+    Durable(Durability),
+}
+
+impl Client {
+    /// Sets the policy `durable`, which says when the changes that mounts make in a directory become durable.
+    /// `None` unsets it, so that it is inherited again. Only admins may do this, once all hosts are upgraded.
+    pub async fn set_durable(&self, path: impl AsRef<[u8]>, durable: Option<Durability>) -> Result<()> {
+        let what = String::from_utf8_lossy(path.as_ref()).into_owned();
+        let directory = self.directory(path).await?.inode();
+        self.set_durable_inode(directory, durable).await.map_err(|error| error.on(what))
+    }
+
+    async fn set_durable_inode(&self, directory: InodeId, durable: Option<Durability>) -> Result<()> {
+        // Check the feature level first, because a leader running 0.5.0 would ignore the new field.
+        if self.cluster_map().await?.level < LEVEL_0_6_0 {
+            let why = "the `durable` policy cannot be used until all hosts are upgraded";
+            return Err(ClientError::Invalid(why.to_owned()));
+        }
+        let durable = Some(durable.unwrap_or_default().into());
+        let op = pb::SetRetention { directory: directory.0, durable, ..Default::default() };
+        self.change(directory, Op::SetRetention(op)).await
+    }
 }
 
 impl SinglePolicy {
@@ -40,9 +63,9 @@ impl SinglePolicy {
 
     /// Lists every kind of policy with its value in `own`. The patterns have no wildcards, so a new policy
     /// cannot be forgotten. Add new policies at the end, because the positions are persisted.
-    fn table(own: &Policies) -> [(&'static str, Option<SinglePolicy>); 17] {
+    fn table(own: &Policies) -> [(&'static str, Option<SinglePolicy>); 18] {
         let Policies { span, block, stripe, snapshot: _, retention: _ } = own.clone();
-        let pb::Retention { kept, share, tiers, quotas, versioning: _, before: _, defaults: _ } =
+        let pb::Retention { kept, share, tiers, quotas, versioning: _, before: _, defaults: _, durable: _ } =
             retention::own(own).unwrap_or_default();
         let pb::Kept { keep_ns, versions, daily, weekly, locked, noncurrent_ns, expire_ns, object_lock_ns } =
             kept.unwrap_or_default();
@@ -77,6 +100,7 @@ impl SinglePolicy {
             // `object-lock` comes first because it must be unset before `versioning`.
             lifetime(Lifetime::ObjectLock, object_lock_ns),
             ("versioning", versioning.map(SinglePolicy::Versioning)),
+            ("durable", policy::durable(own).map(SinglePolicy::Durable)),
         ]
     }
 
@@ -106,6 +130,7 @@ impl SinglePolicy {
             SinglePolicy::Versioning(_) => {
                 policies.retention.get_or_insert_default().versioning = Some(pb::Versioning::default());
             }
+            SinglePolicy::Durable(durable) => policies.retention.get_or_insert_default().set_durable(durable),
             SinglePolicy::Layout(..) | SinglePolicy::Tiers(_) => {}
         }
     }
@@ -118,6 +143,7 @@ impl SinglePolicy {
             SinglePolicy::Kept(_, kept) => client.set_retention_inode(directory, *kept, &[], false).await,
             SinglePolicy::Locked(locked) => client.set_snapshot_locking_inode(directory, Some(*locked)).await,
             SinglePolicy::Share(share) => client.set_sharing_inode(directory, Some(*share)).await,
+            SinglePolicy::Durable(durable) => client.set_durable_inode(directory, Some(*durable)).await,
             SinglePolicy::Tiers(tiers) => {
                 let op = pb::SetTiers { directory: directory.0, set: Some(*tiers), unset: None };
                 client.change(directory, Op::SetTiers(op)).await
@@ -143,6 +169,7 @@ impl SinglePolicy {
             }
             SinglePolicy::Locked(_) => client.set_snapshot_locking_inode(directory, None).await,
             SinglePolicy::Share(_) => client.set_sharing_inode(directory, None).await,
+            SinglePolicy::Durable(_) => client.set_durable_inode(directory, None).await,
             SinglePolicy::Tiers(tiers) => {
                 let op = pb::SetTiers { directory: directory.0, set: None, unset: Some(*tiers) };
                 client.change(directory, Op::SetTiers(op)).await

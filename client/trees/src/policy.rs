@@ -17,8 +17,8 @@ use std::time::Duration;
 
 use eggs_client::{DirectoryPolicies, KeptPast, Policies, PolicyKind};
 use eggs_proto::flags;
-use eggs_proto::pb::{Kept, SnapshotPolicy, Tiers, Versioning};
-use eggs_proto::policy::{complete, inherit, share};
+use eggs_proto::pb::{Durability, Kept, SnapshotPolicy, Tiers, Versioning};
+use eggs_proto::policy::{complete, durable, durable_name, inherit, share};
 use eggs_proto::retention::{self, Lifetime, Word};
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
@@ -36,7 +36,7 @@ use crate::{About, ClusterPath, Collectable, Error, Result, Trees};
 const TOO_OFTEN: &str = "changed too often within a day";
 
 /// One policy with its value, parsed from text: `span=4K:inline,64M:4+2`, `block=1M:FLASH,HDD`, `stripe=1M`,
-/// `share=on`, `cloud=1h`, `local=30d`, `spill=CLOUD`, `keep=30d`, `versions=100`, `daily=7`, `weekly=5`,
+/// `share=on`, `durable=fsync`, `cloud=1h`, `local=30d`, `spill=CLOUD`, `keep=30d`, `versions=100`, `daily=7`, `weekly=5`,
 /// `locked=on`, `versioning=on`, `noncurrent=30d`, `expire=90d`, `object-lock=on`, or `snapshot=30d,100v` for
 /// `keep` and `versions`. Sizes are powers of 1024.
 #[derive(Debug, Clone, PartialEq)]
@@ -58,6 +58,7 @@ pub struct Kinds {
     words: Vec<Word>,
     locked: bool,
     share: bool,
+    durable: bool,
     tiers: Tiers,
     versioning: bool,
     lifetimes: Vec<Lifetime>,
@@ -82,6 +83,9 @@ impl FromStr for Kinds {
         if name == "share" {
             return Ok(Kinds { share: true, ..Kinds::default() });
         }
+        if name == "durable" {
+            return Ok(Kinds { durable: true, ..Kinds::default() });
+        }
         if let Some(tiers) = text::tier_word(name) {
             return Ok(Kinds { tiers, ..Kinds::default() });
         }
@@ -94,6 +98,7 @@ impl FromStr for Kinds {
                 words: Word::ALL.to_vec(),
                 locked: true,
                 share: false,
+                durable: true,
                 tiers,
                 versioning: true,
                 lifetimes: Lifetime::ALL.to_vec(),
@@ -118,6 +123,8 @@ pub struct PolicyChange {
     unset_locked: bool,
     share: Option<bool>,
     unset_share: bool,
+    durable: Option<Durability>,
+    unset_durable: bool,
     tiers: Tiers,
     unset_tiers: Tiers,
     lifetimes: Lifetimes,
@@ -144,6 +151,10 @@ impl PolicyChange {
                 return Err(Error::invalid("each policy can be given only once"));
             }
             Parsed::Share(share) => self.share = Some(share),
+            Parsed::Durable(_) if self.durable.is_some() => {
+                return Err(Error::invalid("each policy can be given only once"));
+            }
+            Parsed::Durable(durable) => self.durable = Some(durable),
             Parsed::Tiers(word) if self.tiers.over(word) == self.tiers => {
                 return Err(Error::invalid("each policy can be given only once"));
             }
@@ -177,6 +188,7 @@ impl PolicyChange {
         self.unset_words.extend(kinds.words);
         self.unset_locked |= kinds.locked;
         self.unset_share |= kinds.share;
+        self.unset_durable |= kinds.durable;
         self.lifetimes.unset_versioning |= kinds.versioning;
         self.lifetimes.unset.extend(kinds.lifetimes);
         self.unset_tiers = self.unset_tiers.over(kinds.tiers);
@@ -300,6 +312,7 @@ impl Trees {
             // one.
             let changes_locking = self.change_locking(path, change).await?;
             let changes_lifetimes = self.change_lifetimes(path, change).await?;
+            self.change_durable(path, change).await?;
             if share.is_some() || *unset_share {
                 client.set_sharing(path, *share).await.about(path)?;
             }
@@ -349,6 +362,17 @@ impl Trees {
         let Some(lifetimes) = change.lifetimes.change_of(&policies) else { return Ok(false) };
         self.client.set_lifetimes(path, &lifetimes.at_once(change.at_once)).await.about(path)?;
         Ok(true)
+    }
+
+    async fn change_durable(&self, path: &ClusterPath, change: &PolicyChange) -> Result<()> {
+        // Unset `durable` only if it is set, so that unsetting `all` also works on a cluster that does not
+        // support this policy yet.
+        let unsets =
+            change.unset_durable && durable(&self.client.policies(path).await.about(path)?.own).is_some();
+        if change.durable.is_some() || unsets {
+            self.client.set_durable(path, change.durable).await.about(path)?;
+        }
+        Ok(())
     }
 
     /// Sets or unsets the `locked` policy. Returns whether the change affects that policy.
@@ -402,10 +426,22 @@ pub fn lines(policies: &DirectoryPolicies) -> Vec<Line> {
         text: text::switch_text(share).to_owned(),
         is_own,
     });
+    let durable = durable(effective).map(|value| Line {
+        name: "durable",
+        text: durable_name(value).to_owned(),
+        is_own: durable(own).is_some(),
+    });
     let tiers = text::tier_texts(Tiers::of(effective)).into_iter().zip(text::tier_texts(Tiers::of(own)));
     let tiers =
         tiers.filter_map(|((name, text), (_, own))| Some(Line { name, text: text?, is_own: own.is_some() }));
-    stored.chain(words).chain(locked).chain(share).chain(tiers).chain(lifetimes::lines(policies)).collect()
+    stored
+        .chain(words)
+        .chain(locked)
+        .chain(share)
+        .chain(durable)
+        .chain(tiers)
+        .chain(lifetimes::lines(policies))
+        .collect()
 }
 
 /// Returns the names and texts of `snapshot`, `span`, `block` and `stripe`.
@@ -450,6 +486,7 @@ pub fn json(policies: &Policies) -> Value {
         })).collect::<Vec<_>>()),
         "stripe": policies.stripe.as_ref().map(|policy| json!({ "cell_size": policy.cell_size })),
         "share": share(policies),
+        "durable": durable(policies).map(durable_name),
         "tiers": Tiers::of(policies).if_set().map(|Tiers { cloud_ns, local_ns, spill }| json!({
             "cloud_ns": cloud_ns,
             "local_ns": local_ns,

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use eggs_proto::limits::{BLOCK_BYTES_MAX, CLASS_CLOUD};
 use eggs_proto::pb::{
-    BlockPolicy, BlockRule, Kept, Policies, PolicyKind, SnapshotPolicy, SpanPolicy, SpanRule, StripePolicy,
-    Tiers, VersioningChange,
+    BlockPolicy, BlockRule, Durability, Kept, Policies, PolicyKind, SnapshotPolicy, SpanPolicy, SpanRule,
+    StripePolicy, Tiers, VersioningChange,
 };
 use eggs_proto::policy::{self, DEFAULT_INLINE_BYTES, DEFAULT_SPAN_BYTES, class_name, layout_name};
 use eggs_proto::retention::{self, ALL_TIME, ALL_VERSIONS, Lifetime, Word};
@@ -40,6 +40,7 @@ pub(crate) enum Parsed {
     Kept(Kept),
     Locked(bool),
     Share(bool),
+    Durable(Durability),
     /// One setting that controls when spans move to a bucket.
     Tiers(Tiers),
     Versioning(VersioningChange),
@@ -64,6 +65,9 @@ pub(crate) fn parse(text: &str) -> Result<Parsed, String> {
     }
     if name == "share" {
         return switch(name, rest).map(Parsed::Share);
+    }
+    if name == "durable" {
+        return durable(rest).map(Parsed::Durable);
     }
     if name == "locked" {
         return switch(name, rest).map(Parsed::Locked);
@@ -92,6 +96,12 @@ fn means(text: &str, printed: &str) -> bool {
         _ => &[],
     };
     text.eq_ignore_ascii_case(printed) || others.iter().any(|other| text.eq_ignore_ascii_case(other))
+}
+
+fn durable(text: &str) -> Result<Durability, String> {
+    let found =
+        [Durability::Close, Durability::Fsync].into_iter().find(|&it| policy::durable_name(it) == text);
+    found.ok_or_else(|| format!("durable: '{text}': close or fsync is expected"))
 }
 
 fn versioning(text: &str) -> Result<VersioningChange, String> {
@@ -213,7 +223,7 @@ pub(crate) fn value_text(word: Word, value: u64) -> String {
 pub(crate) fn kind(name: &str) -> Result<PolicyKind, String> {
     let found = KINDS.iter().find(|(known, _)| *known == name);
     found.map(|(_, kind)| *kind).ok_or_else(|| {
-        format!("unknown policy '{name}'; use span, block, stripe, share, cloud, local, spill, keep, versions, daily, weekly, locked, snapshot, versioning, noncurrent, expire or object-lock")
+        format!("unknown policy '{name}'; use span, block, stripe, share, durable, cloud, local, spill, keep, versions, daily, weekly, locked, snapshot, versioning, noncurrent, expire or object-lock")
     })
 }
 

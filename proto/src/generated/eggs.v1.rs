@@ -271,6 +271,10 @@ pub struct Retention {
     /// The defaults, kept in Retention because Policies cannot get new fields. No directory stores them.
     #[prost(message, optional, boxed, tag = "600")]
     pub defaults: ::core::option::Option<::prost::alloc::boxed::Box<Defaults>>,
+    /// Level 6: the policy `durable`, kept in Retention because Policies cannot get new fields. The nearest
+    /// directory that sets it counts.
+    #[prost(enumeration = "Durability", tag = "740")]
+    pub durable: i32,
 }
 /// Limits the contents below a directory.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -885,6 +889,39 @@ impl Inheritance {
             "INHERITANCE_UNSPECIFIED" => Some(Self::Unspecified),
             "INHERITANCE_NOTHING" => Some(Self::Nothing),
             "INHERITANCE_PERMISSIONS" => Some(Self::Permissions),
+            _ => None,
+        }
+    }
+}
+/// When the changes that a mount makes in a directory become durable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Durability {
+    /// The policy is not set.
+    Unspecified = 0,
+    /// A change is durable when its call returns.
+    Close = 1,
+    /// A change may wait in the mount's journal until the next fsync.
+    Fsync = 2,
+}
+impl Durability {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "DURABILITY_UNSPECIFIED",
+            Self::Close => "DURABILITY_CLOSE",
+            Self::Fsync => "DURABILITY_FSYNC",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "DURABILITY_UNSPECIFIED" => Some(Self::Unspecified),
+            "DURABILITY_CLOSE" => Some(Self::Close),
+            "DURABILITY_FSYNC" => Some(Self::Fsync),
             _ => None,
         }
     }
@@ -3740,6 +3777,9 @@ pub struct SetRetention {
     /// of its predecessor keep their ids.
     #[prost(fixed64, repeated, tag = "622")]
     pub versioning_changes: ::prost::alloc::vec::Vec<u64>,
+    /// Level 6: if present, the new value of the policy `durable`. `DURABILITY_UNSPECIFIED` unsets the policy.
+    #[prost(enumeration = "Durability", optional, tag = "740")]
+    pub durable: ::core::option::Option<i32>,
 }
 /// Protects files that a reader is using from collection for the next hour, even if they no longer have a
 /// name. At most `BATCH_OPS_MAX` files per request.
@@ -13737,4 +13777,95 @@ impl PieceAction {
             _ => None,
         }
     }
+}
+/// The first record of a journal. A mount replays a journal only if all fields match its own.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JournalOwner {
+    /// The version of the journal's format.
+    #[prost(uint32, tag = "1")]
+    pub version: u32,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub cluster: ::prost::bytes::Bytes,
+    /// The name of the login, or empty if the mount has none.
+    #[prost(string, tag = "3")]
+    pub user: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "4")]
+    pub mountpoint: ::prost::bytes::Bytes,
+    /// The directory of the cluster that is mounted.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub path: ::prost::bytes::Bytes,
+}
+/// Every record after the first one describes the queue of one shard.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JournalRecord {
+    #[prost(uint32, tag = "1")]
+    pub shard: u32,
+    #[prost(oneof = "journal_record::Body", tags = "2, 3, 4")]
+    pub body: ::core::option::Option<journal_record::Body>,
+}
+/// Nested message and enum types in `JournalRecord`.
+pub mod journal_record {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Body {
+        #[prost(message, tag = "2")]
+        Write(super::JournalWrite),
+        #[prost(message, tag = "3")]
+        Change(super::JournalChange),
+        #[prost(message, tag = "4")]
+        Outcome(super::JournalOutcome),
+    }
+}
+/// A write that is about to be sent. The writes of a queue use consecutive sequence numbers of one session.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JournalWrite {
+    #[prost(fixed64, tag = "1")]
+    pub session: u64,
+    #[prost(uint64, tag = "2")]
+    pub sequence: u64,
+    /// The token and the lease under which the changes were queued.
+    #[prost(fixed64, tag = "3")]
+    pub token: u64,
+    #[prost(fixed64, tag = "4")]
+    pub lease: u64,
+    /// For each operation of the write, the number of its change, or 0 if it is not in the journal. An empty
+    /// list reserves the sequence number for a write that changes nothing.
+    #[prost(uint64, repeated, tag = "5")]
+    pub changes: ::prost::alloc::vec::Vec<u64>,
+}
+/// A queued change. A later record with the same number replaces this one.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JournalChange {
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    #[prost(message, optional, tag = "2")]
+    pub op: ::core::option::Option<WriteOp>,
+    /// The inode that the change creates or modifies, as programs have seen it.
+    #[prost(fixed64, tag = "3")]
+    pub inode: u64,
+    /// When the change was queued.
+    #[prost(fixed64, tag = "4")]
+    pub time: u64,
+    #[prost(message, optional, tag = "5")]
+    pub unchanged: ::core::option::Option<Unchanged>,
+    /// The placeholder that the contents replace, or 0.
+    #[prost(fixed64, tag = "6")]
+    pub placeholder: u64,
+    /// Set if the contents need blocks, which are stored according to these policies.
+    #[prost(message, optional, tag = "7")]
+    pub policies: ::core::option::Option<Policies>,
+}
+/// A change has left the queue.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JournalOutcome {
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    /// If not 0, the change did not create the inode with this predicted id. It created `real` instead, or
+    /// nothing if `real` is 0.
+    #[prost(fixed64, tag = "2")]
+    pub predicted: u64,
+    #[prost(fixed64, tag = "3")]
+    pub real: u64,
+    /// If set, the rest of the queue fails with this error.
+    #[prost(message, optional, tag = "4")]
+    pub stopped: ::core::option::Option<Error>,
 }

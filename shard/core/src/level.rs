@@ -76,7 +76,7 @@ type StripFn = fn(&mut Op) -> LevelAddition;
 
 /// Returns the functions that strip the additions of the feature levels above `level`.
 fn above(level: u32) -> impl Iterator<Item = StripFn> {
-    const STEPS: [(u32, StripFn); 23] = [
+    const STEPS: [(u32, StripFn); 24] = [
         (LEVEL_PAST, take_level_2),
         (LEVEL_LOANS, take_loans),
         (LEVEL_PLACEHOLDERS, take_level_3),
@@ -100,6 +100,7 @@ fn above(level: u32) -> impl Iterator<Item = StripFn> {
         (LEVEL_0_5_0, take_key_states),
         (LEVEL_0_5_0, take_spans_aside),
         (LEVEL_0_6_0, take_waiting),
+        (LEVEL_0_6_0, take_durable),
     ];
     STEPS.into_iter().filter(move |(since, _)| level < *since).map(|(_, take)| take)
 }
@@ -121,6 +122,12 @@ fn take_waiting(op: &mut Op) -> LevelAddition {
         Op::MoveToBlocks(_) => LevelAddition::All(WHAT),
         _ => LevelAddition::Parts(None),
     }
+}
+
+/// Strips level 6 support for the policy `durable`.
+fn take_durable(op: &mut Op) -> LevelAddition {
+    let Op::SetRetention(op) = op else { return LevelAddition::Parts(None) };
+    LevelAddition::Parts(op.durable.take().map(|_| "the policy durable"))
 }
 
 /// Strips level 5 support for several spans in progress per writer.

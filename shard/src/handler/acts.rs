@@ -133,6 +133,9 @@ fn retention(op: &pb::SetRetention) -> String {
         };
         words.push(format!("{}={value}", word.name()));
     }
+    if op.durable.is_some() {
+        words.push(format!("durable={}", eggs_proto::policy::durable_name(op.durable())));
+    }
     words.extend(op.now.then(|| "at once".to_owned()));
     words.join(", ")
 }

@@ -22,7 +22,7 @@ use crate::prompt::{accept_risks, is_interactive};
 /// size of cells), share (whether files share contents). Three control when files move to a bucket: cloud,
 /// local, spill. Five control how long deleted files and old versions are kept: keep, versions, daily,
 /// weekly, locked. Four control how long files and their S3 versions last: versioning, noncurrent, expire,
-/// object-lock.
+/// object-lock. One controls when the changes that mounts make become durable: durable.
 #[derive(Debug, Args)]
 pub struct PolicyArgs {
     #[command(subcommand)]
@@ -64,6 +64,8 @@ Policies, as `policy get` prints them (sizes are powers of 1024):
   stripe=SIZE            cells of about SIZE, 4K to 16M; each has its own checksum.
   share=on|off           copies and new versions share unchanged bytes with their sources. Programs of 0.2.0 cannot read
                          such files. On in new clusters, off in upgraded ones; only admins may set it.
+  durable=close|fsync    with fsync, mounts behave as with --durable fsync here, unless they were started with
+                         --durable close. Only admins may set it.
   cloud=TIME             contents of this age are copied to the bucket; or never.
   local=TIME             contents of this age leave the disks once they are copied, and younger ones if the disks are
                          90 % full; or all. Spans under 1M stay.
@@ -117,8 +119,8 @@ struct PolicyUnset {
     /// The directory
     #[arg(value_name = "PATH", value_parser = crate::args::path())]
     path: ClusterPath,
-    /// span, block, stripe, share, cloud, local, spill, keep, versions, daily, weekly, locked, versioning,
-    /// noncurrent, expire, object-lock, snapshot (keep and versions), or all (but share)
+    /// span, block, stripe, share, durable, cloud, local, spill, keep, versions, daily, weekly, locked,
+    /// versioning, noncurrent, expire, object-lock, snapshot (keep and versions), or all (but share)
     #[arg(required = true, value_name = "KIND")]
     kinds: Vec<Kinds>,
 }

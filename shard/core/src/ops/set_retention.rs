@@ -1,5 +1,5 @@
-//! SetRetention: sets how long the history, versions and files of a directory are kept. Settings that the
-//! request does not name are left unchanged.
+//! SetRetention: sets how long the history, versions and files of a directory are kept, and the policy
+//! `durable`. Settings that the request does not name are left unchanged.
 
 use eggs_proto::pb::VersioningChange;
 use eggs_proto::retention::{self, LOCKED, Lifetime, Word};
@@ -28,7 +28,11 @@ pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::SetRetention) -
     }
     let own =
         retention::changed_with(own, &set, (&unset, &lifetimes), context.time, op.now).map_err(malformed)?;
-    policies.retention = with_versioning(own.unwrap_or_default(), op, context.time).map_err(malformed)?;
+    let mut own = own.unwrap_or_default();
+    if let Some(durable) = op.durable {
+        own.set_durable(durable.try_into().map_err(|_| malformed("the policy durable".to_owned()))?);
+    }
+    policies.retention = with_versioning(own, op, context.time).map_err(malformed)?;
     let kept = policies.retention.as_ref().and_then(|retention| retention.kept).unwrap_or_default();
     policies.snapshot = retention::to_snapshot(&kept);
     row.policies = (policies != pb::Policies::default()).then_some(policies);

@@ -1,6 +1,6 @@
-//! Tests for how earlier releases see pieces, and for the `share` policy.
+//! Tests for how earlier releases see pieces, and for the policies `share` and `durable`.
 
-use eggs_proto::limits::{LEVEL_0_4_0, LEVEL_LOANS, LEVEL_PAST};
+use eggs_proto::limits::{LEVEL_0_4_0, LEVEL_0_5_0, LEVEL_0_6_0, LEVEL_LOANS, LEVEL_PAST};
 use eggs_proto::{policy, retention};
 use eggs_shard_core::{Cluster, level};
 
@@ -94,6 +94,21 @@ fn data_sharing_is_on_by_default_only_in_new_clusters() {
     assert!(shares(SECOND, &[LEVEL_LOANS]));
     assert!(!shares(SECOND, &[LEVEL_PAST, LEVEL_LOANS]), "founded by 0.2.0");
     assert!(!shares(0, &[LEVEL_LOANS]), "founded by 0.1.0");
+}
+
+/// A replica running 0.5.0 would ignore the policy, so no replica may store it below level 6.
+#[test]
+fn durable_policy_requires_level_6() {
+    let durable = Some(pb::Durability::Fsync.into());
+    let op = Op::SetRetention(pb::SetRetention { directory: ROOT, durable, ..Default::default() });
+    let mut old = Shard::at_level(LEVEL_0_5_0);
+    assert_eq!(old.refused(op.clone()), ShardError::UnsupportedVersion);
+    let chosen = pb::ChosenOp { op: Some(pb::WriteOp { op: Some(op.clone()) }), ..Default::default() };
+    old.apply(&pb::ShardCommand { ops: vec![chosen], ..Default::default() });
+    assert_eq!(policy::durable(&policies(&old, &[])), None);
+    let mut new = Shard::at_level(LEVEL_0_6_0);
+    new.ok(op);
+    assert_eq!(policy::durable(&policies(&new, &[])), Some(pb::Durability::Fsync));
 }
 
 #[test]

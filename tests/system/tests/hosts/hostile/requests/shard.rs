@@ -36,6 +36,7 @@ impl Requests {
                 quotas: Vec::new(),
                 versioning: None,
                 defaults: None,
+                durable: 0,
             }),
         })
     }
@@ -435,6 +436,7 @@ impl Requests {
                 now: self.u64().is_multiple_of(2),
                 versioning: i32::try_from(self.u64() % 5).unwrap(),
                 versioning_changes: Vec::new(),
+                durable: None,
             }),
             38 => WriteOp::HoldFiles(pb::HoldFiles { files: self.many(Self::inode), ..Default::default() }),
             39 => WriteOp::Collect(pb::Collect {
