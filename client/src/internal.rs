@@ -5,6 +5,7 @@ pub use eggs_client_core::reply_times::ReplyTimes;
 use eggs_proto::{Date, InodeId};
 
 use crate::Client;
+pub use crate::connection::holding::journal::JournalOptions;
 
 /// A wrapper that exposes the internal calls of a client. Each module adds its own methods.
 #[derive(Debug, Clone, Copy)]
@@ -31,6 +32,17 @@ impl Internal<'_> {
     /// Records a use of a directory, and returns whether this client has created it and is its only user.
     pub fn use_private_directory(self, directory: InodeId) -> bool {
         self.0.shared.use_private_directory(directory)
+    }
+
+    /// Reports whether the policy `durable` lets changes in a directory be acknowledged before they are
+    /// durable. Call this before each change in the directory.
+    pub fn set_defers_in(self, directory: InodeId, defers: bool) {
+        self.0.shared.set_defers_in(directory, defers);
+    }
+
+    /// Returns whether any change may be, or may have been, acknowledged before it was durable.
+    pub fn defers(self) -> bool {
+        self.0.shared.defers()
     }
 }
 

@@ -13,13 +13,18 @@
 //! Each shard has one lease and one queue (`holder`). These need requests of their own, which the shell
 //! receives as [`Job`]s. If the lease ends or a change is refused, the rest of the queue is applied one
 //! change at a time (`replay`), up to the first failure.
+//!
+//! Changes that are acknowledged before they are durable (`deferral`) can be recorded in a local `journal`,
+//! from which the next process replays them after a crash.
 
 mod answer;
 mod burial;
 mod bypass;
 mod choice;
+mod deferral;
 mod holder;
 mod jobs;
+mod journal;
 mod name_cache;
 mod predict;
 mod replay;
@@ -41,6 +46,11 @@ use self::bypass::Expectation;
 use self::choice::DirectoryActivity;
 use self::holder::ShardHolder;
 pub use self::jobs::{Done, Job, JobId, Patience, Unstored, Work};
+use self::journal::Journal;
+pub use self::journal::{
+    JOURNAL_VERSION, JournalContents, JournalEncoder, JournalNotice, JournalPosition, JournalStatus,
+    JournalTask, JournaledWrite,
+};
 use self::name_cache::CachedName;
 use self::scope::WriteScope;
 pub use self::scope::changed_by;
@@ -172,8 +182,14 @@ pub struct Holds {
 /// State that is shared by all of a client's per-shard write delegation managers (holders).
 #[derive(Debug, Default)]
 struct SharedState {
-    /// Whether changes are acknowledged before they are durable.
+    /// Whether all changes are acknowledged before they are durable.
     defers: bool,
+    /// The directories whose policies allow early acknowledgements, each with the time until which that is
+    /// known.
+    deferring: BTreeMap<InodeId, Duration>,
+    /// Whether a directory's policy or a recovered journal may have put acknowledged changes into a queue.
+    has_deferred: bool,
+    journal: Option<Journal>,
     /// See [`Holds::set_covers_files`].
     covers_files: bool,
     activity: DirectoryActivity,
@@ -254,10 +270,6 @@ impl Holds {
         self.shared.covers_files = covers_files;
     }
 
-    pub fn defers(&self) -> bool {
-        self.shared.defers
-    }
-
     /// Returns the token that this client's lookups, listings and writes present, so that they are not
     /// blocked by the client's own write delegations.
     pub fn token(&self) -> u64 {
@@ -332,14 +344,20 @@ impl Holds {
         if is_halted {
             return Change::Unforeseen;
         }
-        if let Some(result) = self.holders.get_mut(&shard).and_then(|it| it.turn_link_into_move(op, now)) {
+        let defers = self.defers_change(op, now.steady);
+        if defers
+            && let Some(holder) = self.holders.get_mut(&shard)
+            && let Some(result) = holder.turn_link_into_move(op, now, &mut self.shared)
+        {
             return Change::Answered(Box::new(result));
         }
         if self.follows_other_queues(shard, op) {
             return Change::Unforeseen;
         }
         let mut is_taking = false;
-        for directory in self.worth_holding(op).into_iter().filter(|directory| directory.shard() == shard) {
+        for directory in
+            self.worth_holding(op, defers).into_iter().filter(|directory| directory.shard() == shard)
+        {
             // Count the change as directory activity only with the usual urgency. A change that cannot be
             // predicted with another urgency is resubmitted with the usual one, and would otherwise count
             // twice.
@@ -349,11 +367,8 @@ impl Holds {
             is_taking |= self.holders.get(&shard).is_some_and(|holder| holder.is_taking(directory));
         }
         match self.holders.get_mut(&shard) {
-            Some(_) if is_taking && self.shared.defers => Change::Later,
-            Some(holder) => {
-                let defers = self.shared.defers || urgency == Urgency::Deferred;
-                holder.change(op, urgency, defers, now, &mut self.shared)
-            }
+            Some(_) if is_taking && defers => Change::Later,
+            Some(holder) => holder.change(op, urgency, defers, now, &mut self.shared),
             None => Change::Unforeseen,
         }
     }
@@ -362,7 +377,7 @@ impl Holds {
     /// each other, so a change that deletes a file must wait for any file contents in the other queues,
     /// because they may be a copy of the deleted file (HO-7).
     fn follows_other_queues(&mut self, shard: ShardId, op: &Op) -> bool {
-        if !self.shared.defers || !self.holders.iter().any(|(&of, holder)| of != shard && holder.bytes > 0) {
+        if !self.defers() || !self.holders.iter().any(|(&of, holder)| of != shard && holder.bytes > 0) {
             return false;
         }
         match op {
@@ -561,7 +576,7 @@ impl Holds {
     /// created jobs, and at the time that [`Holds::due_at`] returns.
     pub fn jobs(&mut self, now: Duration) -> Vec<Job> {
         self.holders.values_mut().for_each(|holder| holder.skip_late(now, &mut self.shared));
-        self.holders.values_mut().flat_map(|holder| holder.jobs(&self.name, now, &self.shared)).collect()
+        self.holders.values_mut().flat_map(|holder| holder.jobs(&self.name, now, &mut self.shared)).collect()
     }
 
     pub fn due_at(&self) -> Option<Duration> {
@@ -577,6 +592,9 @@ impl Holds {
         }
         if self.holders.is_empty() && self.shared.renumbered.len() > REMEMBERED_MAX {
             self.shared.renumbered.clear();
+        }
+        if let Some(journal) = self.shared.journal.as_mut().filter(|_| self.holders.is_empty()) {
+            journal.remove_if_empty();
         }
     }
 }

@@ -85,6 +85,10 @@
 //!   dead map.
 //! - **HO-5** A sync completes only after everything that was queued before it is durable, or was reported as
 //!   failed.
+//! - **HO-13** A client with a journal acknowledges a deferred change only once the change is in the journal's
+//!   file or has left its queue.
+//! - **HO-14** A change in a journal is applied at most once, however often processes die. If the journal is
+//!   intact and recent, the next process applies the change or reports its failure.
 //!
 //! Items that this crate has added after 0.3.0 are internal, unless `client/api.txt` lists them.
 

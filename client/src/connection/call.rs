@@ -288,7 +288,19 @@ impl ClientShared {
     pub fn send_as_is(
         self: &Arc<Self>,
         shard: ShardId,
+        write: pb::Write,
+        deadline: Option<Deadline>,
+    ) -> BoxFuture<'_, Result<Vec<pb::WriteResult>>> {
+        self.send_in_session(shard, write, None, deadline)
+    }
+
+    /// Like `send_as_is`, but uses the caller's session and sequence number if `own_ids` is set. The reply may
+    /// then be the one to an earlier write with these ids, which may have had another number of operations.
+    pub(super) fn send_in_session(
+        self: &Arc<Self>,
+        shard: ShardId,
         mut write: pb::Write,
+        own_ids: Option<Ids>,
         deadline: Option<Deadline>,
     ) -> BoxFuture<'_, Result<Vec<pb::WriteResult>>> {
         Box::pin(async move {
@@ -307,10 +319,18 @@ impl ClientShared {
                 }
             };
             let shown = self.shown();
-            let mut answer = self.with_session_slot(send).await?;
+            let mut answer = match own_ids {
+                Some(ids) => send(ids).await?,
+                None => self.with_session_slot(send).await?,
+            };
             let denied = count_denied(&answer);
             // Resend the write only if none of its operations was applied.
             if denied > 0 && Box::pin(self.has_new_rights(shown)).await && denied == count {
+                if own_ids.is_some() {
+                    // A retry needs the session's next sequence number, so leave it to the caller.
+                    let tried = "the write was denied before the user's rights changed".to_owned();
+                    return Err(ClientError::Unreachable { tried, after: Duration::ZERO });
+                }
                 answer = Box::pin(self.with_session_slot(send)).await?;
             }
             match answer {
@@ -318,6 +338,7 @@ impl ClientShared {
                     writing.end(&reply.results);
                     Ok(reply.results)
                 }
+                Ok(shard_reply::Result::Write(reply)) if own_ids.is_some() => Ok(reply.results),
                 Ok(_) => Err(ClientError::protocol("wrong number of results from a shard")),
                 // The whole request was rejected, so report the error for each operation.
                 Err(error) => {

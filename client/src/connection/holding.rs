@@ -1,8 +1,12 @@
 //! The I/O driver for [`Holds`] (write delegations). Requests to shards pass through it, and one background
 //! task runs its jobs.
 
+pub(crate) mod journal;
+mod journal_file;
+
 use std::pin::pin;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
+use std::thread::Thread;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -65,6 +69,10 @@ pub(crate) struct HoldsDriver {
     /// Notified when a job has finished.
     progress: Notify,
     slowed: Arc<Slowed>,
+    /// The thread that writes the journal, if there is one.
+    journal_writer: OnceLock<Thread>,
+    /// Notified when that thread has finished a task.
+    journaled: Notify,
 }
 
 #[derive(Debug)]
@@ -85,8 +93,14 @@ impl Client {
             let holds = Holds::new(holder.to_owned(), entropy(), durable == Durable::AtSync);
             let state = Mutex::new(HoldsDriverState { holds, wakes_at: None });
             let slowed = Arc::clone(&self.shared.slowed);
-            let holding =
-                Arc::new(HoldsDriver { state, work: Notify::new(), progress: Notify::new(), slowed });
+            let holding = Arc::new(HoldsDriver {
+                state,
+                work: Notify::new(),
+                progress: Notify::new(),
+                slowed,
+                journal_writer: OnceLock::new(),
+                journaled: Notify::new(),
+            });
             let running = run(Arc::clone(&holding), Arc::downgrade(&self.shared), Handle::current());
             let runtime = self
                 .shared
@@ -120,6 +134,8 @@ impl Client {
         // Wait only briefly, because the leases also expire on their own.
         let deadline = Deadline::new(holds::LIFETIME / 5);
         let _ = holding.when(deadline, |holds| holds.is_idle().then_some(())).await;
+        // Let the journal's file be removed before the process exits.
+        holding.is_journaled(holding.with(|holds| holds.journal_end())).await;
         Ok(())
     }
 
@@ -169,15 +185,22 @@ impl Client {
 }
 
 impl HoldsDriver {
-    /// Runs `call` on the `Holds` state machine, and wakes the background task if a job has become due
-    /// earlier.
+    /// Runs `call` on the `Holds` state machine. Wakes the background task if a job has become due earlier,
+    /// and the journal's thread if it has work.
     fn with<T>(&self, call: impl FnOnce(&mut Holds) -> T) -> T {
         let mut state = self.state.lock();
         let result = call(&mut state.holds);
         let due_at = state.holds.due_at();
-        if due_at.is_some_and(|due_at| state.wakes_at.is_none_or(|wakes_at| due_at < wakes_at)) {
+        let has_journal_task = state.holds.has_journal_task();
+        let is_earlier = due_at.is_some_and(|due_at| state.wakes_at.is_none_or(|wakes_at| due_at < wakes_at));
+        if is_earlier {
             state.wakes_at = Some(Duration::ZERO);
-            drop(state);
+        }
+        drop(state);
+        if has_journal_task {
+            self.wake_journal_writer();
+        }
+        if is_earlier {
             self.work.notify_one();
         }
         result
@@ -244,6 +267,17 @@ impl ClientShared {
     /// Returns whether changes may be acknowledged before they are durable.
     pub fn defers(&self) -> bool {
         self.holding().is_some_and(|holding| holding.state.lock().holds.defers())
+    }
+
+    /// Returns whether changes in a directory may be acknowledged before they are durable.
+    pub fn defers_in(&self, directory: InodeId) -> bool {
+        self.holding().is_some_and(|holding| holding.state.lock().holds.defers_in(directory, boot_time()))
+    }
+
+    pub fn set_defers_in(&self, directory: InodeId, defers: bool) {
+        if let Some(holding) = self.holding() {
+            holding.state.lock().holds.set_defers_in(directory, defers, boot_time());
+        }
     }
 
     /// Waits until a file has left the queue of pending changes. Returns false if the file was created late
@@ -319,7 +353,14 @@ impl ClientShared {
                 .filter(|change| !matches!(change, Change::Later))
         };
         match holding.when(deadline, change).await? {
-            Change::Answered(result) => Ok(Some(*result)),
+            Change::Answered(result) => {
+                // The change must be in the journal or in the cluster before it is acknowledged (HO-13).
+                let position = holding.state.lock().holds.journal_end();
+                if !holding.is_journaled(position).await {
+                    holding.passed(holding.with(|holds| holds.sync_shard(shard)), deadline).await?;
+                }
+                Ok(Some(*result))
+            }
             Change::Awaited(sequence) => {
                 let mut awaiting = AwaitGuard(holding, shard, Some(sequence));
                 let result = holding.when(deadline, |holds| holds.outcome(sequence)).await?;
@@ -392,12 +433,17 @@ async fn run(holding: Arc<HoldsDriver>, shared: Weak<ClientShared>, bulk: Handle
             let now = boot_time();
             let jobs = state.holds.jobs(now);
             state.wakes_at = state.holds.due_at();
+            if state.holds.has_journal_task() {
+                holding.wake_journal_writer();
+            }
             (now, jobs, state.wakes_at)
         };
+        let notices = holding.state.lock().holds.take_journal_notices();
+        notices.into_iter().for_each(journal::log_notice);
         holding.progress.notify_waiters();
         for job in jobs {
             let Some(shared) = shared.upgrade() else { return };
-            running.push(perform(shared, job, bulk.clone()));
+            running.push(perform(shared, &holding, job, bulk.clone()));
         }
         timer.as_mut().reset(tokio::time::Instant::now() + wakes_at.unwrap_or(now).saturating_sub(now));
         tokio::select! {
@@ -409,7 +455,12 @@ async fn run(holding: Arc<HoldsDriver>, shared: Weak<ClientShared>, bulk: Handle
     }
 }
 
-async fn perform(shared: Arc<ClientShared>, Job { id, work }: Job, bulk: Handle) -> (JobId, Done) {
+async fn perform(
+    shared: Arc<ClientShared>,
+    holding: &HoldsDriver,
+    Job { id, work }: Job,
+    bulk: Handle,
+) -> (JobId, Done) {
     let done = match work {
         Work::Write(write, patience) => {
             let count = write.ops.len();
@@ -418,7 +469,16 @@ async fn perform(shared: Arc<ClientShared>, Job { id, work }: Job, bulk: Handle)
                 holds::Patience::Usual => Some(shared.deadline()),
                 holds::Patience::Endless => None,
             };
-            let written = shared.send_as_is(id.shard, write, deadline).await;
+            let written = match id.journaled() {
+                None => shared.send_as_is(id.shard, write, deadline).await,
+                Some(journaled) => {
+                    // If the disk fails, the queue must still be sent. The next process can tell that the
+                    // journal lacks this write.
+                    holding.is_journaled(journaled.after).await;
+                    let ids = (journaled.session, journaled.sequence);
+                    shared.send_in_session(id.shard, write, Some(ids), deadline).await
+                }
+            };
             match written.map_err(|error| as_refusal(&error)) {
                 Ok(results) => Done::Written(results),
                 Err(Some(error)) => Done::Written(vec![refused(error); count]),

@@ -101,7 +101,8 @@ impl Directory {
         new_name: &[u8],
     ) -> Result<Option<Time>> {
         let shared = &self.client.shared;
-        if !shared.defers() || !self.allows_hard_links() || !to.allows_hard_links() {
+        let defers = shared.defers_in(self.inode) && shared.defers_in(to.inode);
+        if !defers || !self.allows_hard_links() || !to.allows_hard_links() {
             return Ok(None);
         }
         let (name, _) = self.checked(name)?;

@@ -521,8 +521,12 @@ impl RunningMount {
                 done()
             }
             Call::Link { node, from, known, to } => self.hard_link(*node, from, *known, to).await?,
-            Call::Remove { place, is_directory } => Answer::Changed(self.remove(place, *is_directory).await?),
+            Call::Remove { place, is_directory } => {
+                self.writable.shared.apply_durable_policy(place.directory).await;
+                Answer::Changed(self.remove(place, *is_directory).await?)
+            }
             Call::Rename { from, known, to, how } => {
+                self.writable.shared.apply_durable_policy(from.directory).await;
                 Answer::Changed(self.rename(id, (from, *known), to, *how).await?)
             }
             Call::SetAttributes { inode, changes } => {

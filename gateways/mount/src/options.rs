@@ -62,6 +62,8 @@ pub struct MoreOptions {
     /// When changes in directories with a write delegation are acknowledged. [`Durable::AtOnce`] keeps the
     /// guarantee that a closed file is stored.
     pub durable: Durable,
+    /// If set, a directory with the policy `durable=fsync` is treated as with [`Durable::AtSync`].
+    pub follows_durable_policy: bool,
     /// If set, the mount takes no directory delegations, so its death does not delay other hosts. `durable`
     /// then has no effect.
     pub no_holds: bool,

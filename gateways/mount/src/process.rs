@@ -20,6 +20,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use eggs_client::internal::{Internal, JournalOptions};
 use eggs_client::{Client, ClientError};
 use eggs_mount_core::{Names, Settings, View};
 use eggs_mount_point::unmount;
@@ -116,7 +117,7 @@ pub fn serve_at<'a>(
         let manager = Arc::clone(&pending.manager);
         let keeps_mounted = manager.keeps_mounted;
         let health = pending.health();
-        eggs_client::internal::Internal(&client).make_calls_on(calls_threads().map_err(ServeError::Kernel)?);
+        Internal(&client).make_calls_on(calls_threads().map_err(ServeError::Kernel)?);
         let mount = Arc::new(find(client, &pending, options, more).await?);
         let beginning = Arc::clone(&mount);
         let said = options.clone();
@@ -312,10 +313,18 @@ async fn find(
     } else {
         Some(stage_directory(pending.mountpoint(), options).await.map_err(ServeError::Stage)?)
     };
-    if stage.is_some() && !more.no_holds {
+    if let Some(stage) = stage.as_ref().filter(|_| !more.no_holds) {
         client
             .hold_directories(&options.host.chars().take(HOLDER_CHARS_MAX).collect::<String>(), more.durable);
         client.set_top_of_holds(inode.unwrap_or(InodeId::ROOT));
+        let journal = JournalOptions {
+            directory: stage.with_file_name("journal"),
+            mountpoint: pending.mountpoint(),
+            path: &options.path,
+            read_timeout: options.grace / 4,
+            wake: |wake| crate::eager::scope(wake),
+        };
+        Internal(&client).keep_journal(journal).await?;
     }
     if view == View::Now && !more.no_holds {
         client.share_directories(&options.host.chars().take(HOLDER_CHARS_MAX).collect::<String>());

@@ -96,9 +96,9 @@ impl Holds {
     }
 
     /// Returns the directories in which a write delegation (hold) would make changes like `op` faster.
-    pub(super) fn worth_holding(&self, op: &Op) -> Vec<InodeId> {
+    pub(super) fn worth_holding(&self, op: &Op, defers: bool) -> Vec<InodeId> {
         let own = scope::worth_holding_if_own(op).filter(|it| self.shared.activity.own.contains(it));
-        scope::worth_holding(op, self.shared.defers).chain(own).collect()
+        scope::worth_holding(op, defers).chain(own).collect()
     }
 
     pub(super) fn take_if_busy(&mut self, directory: InodeId, now: Duration) {
@@ -119,7 +119,7 @@ impl Holds {
         let is_busy = self.shared.activity.count(counted, now);
         // If the client already has a lease on this shard, requesting another write delegation costs no more
         // than sending a change.
-        let is_worth_it = is_busy || (holder.is_some() && (self.shared.defers || is_own));
+        let is_worth_it = is_busy || (holder.is_some() && (self.shared.defers_in(directory, now) || is_own));
         if is_worth_it && (holder.is_some() || self.holders.len() < HOLDERS_MAX) {
             let shared = &mut self.shared;
             let holder = self.holders.entry(shard).or_insert_with(|| ShardHolder::new(shard, now, shared));

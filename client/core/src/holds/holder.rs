@@ -14,6 +14,7 @@ use eggs_proto::{InodeId, InodeType, ShardId, pb};
 
 use super::burial::BurialDestinations;
 use super::jobs::HolderJobKind;
+use super::journal::Journal;
 use super::name_cache::{CachedDirectory, ListingProgress, NameCache};
 use super::predict::{NewInodeKind, Prediction, Predictor, as_move};
 use super::replay::{Late, ReplayStep, first_step};
@@ -23,7 +24,8 @@ use super::{Change, HoldSequence, Now, Place, SharedState, Urgency};
 use crate::lease::Tenure;
 
 /// Limits on the age, bytes and items of the queue of changes. Beyond any of these limits, changes are
-/// acknowledged only once they are durable. This bounds what a crash can lose.
+/// acknowledged only once they are durable. This bounds what a crash can lose. `BYTES_MAX` also limits the
+/// unfinished changes of all shards in the journal.
 const AGE_MAX: Duration = Duration::from_secs(1);
 const BYTES_MAX: usize = 64 << 20;
 const ITEMS_MAX: usize = 8192;
@@ -66,6 +68,9 @@ pub(super) struct QueuedChange {
     /// See [`Prediction::inode`].
     pub inode: InodeId,
     pub caller: ChangeCallerState,
+    /// Whether the client's mode or the directory's policy lets the change be acknowledged before it is
+    /// durable.
+    pub is_deferred: bool,
     /// The storage policies for the file's contents. Set only while the contents have yet to be written to
     /// blocks.
     pub unstored: Option<pb::Policies>,
@@ -182,7 +187,14 @@ pub(super) struct ShardHolder {
 
 impl ShardHolder {
     pub fn new(shard: ShardId, now: Duration, shared: &mut SharedState) -> ShardHolder {
-        let mut holder = ShardHolder {
+        let mut holder = ShardHolder::without_lease(shard, now, shared);
+        holder.reserve(now, shared);
+        holder
+    }
+
+    /// Creates a holder with an empty queue.
+    pub fn without_lease(shard: ShardId, now: Duration, shared: &mut SharedState) -> ShardHolder {
+        ShardHolder {
             shard,
             began: shared.next_sequence(),
             token: shared.token,
@@ -205,9 +217,7 @@ impl ShardHolder {
             used_at: now,
             answered_at: now,
             pruned_at: now,
-        };
-        holder.reserve(now, shared);
-        holder
+        }
     }
 
     /// Returns whether the lease is valid, so that the cache may be used (HO-3).
@@ -287,12 +297,13 @@ impl ShardHolder {
         };
         let linked = match op {
             _ if self.relies_on_reserved(op) => return Change::Unforeseen,
-            Op::HardLink(op) if urgency == Urgency::Deferred => {
+            Op::HardLink(op) if defers && urgency == Urgency::Deferred => {
                 self.known.attributes(InodeId(op.file)).cloned()
             }
             Op::HardLink(_) => return Change::Unforeseen,
             _ => None,
         };
+        let may_answer = defers || urgency == Urgency::Deferred;
         let unstored = if let Urgency::WithBlocks(policies) = urgency { Some(policies) } else { None };
         let replaced = if let Op::PutSmall(op) = op { InodeId(op.expected) } else { InodeId::NULL };
         let is_placeholder = |old: &pb::Attributes| old.size == 0 && old.identity == old.inode;
@@ -306,10 +317,12 @@ impl ShardHolder {
         let result = pb::WriteResult { result: Some(result), time: at };
         let is_old = self.queue.front().is_some_and(|front| now.steady > front.queued_at + AGE_MAX);
         let is_full = is_old || self.bytes > BYTES_MAX || self.queue.len() > ITEMS_MAX;
+        let is_unprotected = |journal: &Journal| journal.has_failed() || journal.bytes() > BYTES_MAX;
+        let lacks_journal = defers && shared.journal.as_ref().is_some_and(is_unprotected);
         // A publication that the shard may decline is acknowledged only once it is durable, because only its
         // writer can store the contents in another way.
-        let declinable = declinable_name(&op);
-        let waits = !defers || is_full || declinable.is_some();
+        let is_declinable = declinable_name(&op).is_some();
+        let waits = !may_answer || is_full || lacks_journal || is_declinable;
         let bytes = if let Op::PutSmall(op) = &op { op.bytes.len() } else { 0 };
         let caller = if waits { ChangeCallerState::Waits } else { ChangeCallerState::Answered };
         let step = first_step(&op);
@@ -318,6 +331,7 @@ impl ShardHolder {
             result: result.clone(),
             inode,
             caller,
+            is_deferred: defers,
             unstored,
             stored_from: None,
             may_have_expired: false,
@@ -327,18 +341,13 @@ impl ShardHolder {
             bytes,
             step,
         };
-        if let Op::LocalMkdir(op) = &op {
-            self.burials.learn_parent(inode, InodeId(op.parent));
+        let what = HolderQueueItemKind::Change(Box::new(change));
+        let item = HolderQueueItem { sequence, op, queued_at: now.steady, what };
+        // A change that waits is recorded too, because a later change may depend on it.
+        if let Some(journal) = shared.journal.as_mut().filter(|_| defers && !is_declinable) {
+            journal.record_change(self, &item);
         }
-        self.reserved.extend(declinable.map(|name| (inode, name)));
-        self.queue.push_back(HolderQueueItem {
-            sequence,
-            op,
-            queued_at: now.steady,
-            what: HolderQueueItemKind::Change(Box::new(change)),
-        });
-        self.bytes += bytes;
-        self.last_change = sequence;
+        self.push_change(item);
         self.used_at = now.steady;
         self.reserve(now.steady, shared);
         if !waits {
@@ -346,6 +355,17 @@ impl ShardHolder {
         }
         self.hurry(sequence);
         Change::Awaited(sequence)
+    }
+
+    pub fn push_change(&mut self, item: HolderQueueItem) {
+        let Some(change) = item.change() else { return };
+        if let Op::LocalMkdir(op) = &item.op {
+            self.burials.learn_parent(change.inode, InodeId(op.parent));
+        }
+        self.reserved.extend(declinable_name(&item.op).map(|name| (change.inode, name)));
+        self.bytes += change.bytes;
+        self.last_change = item.sequence;
+        self.queue.push_back(item);
     }
 
     /// Calls `predict` with a predictor for the change that has this sequence number and cluster time.
@@ -382,7 +402,12 @@ impl ShardHolder {
     /// Turns a queued hard link into a move if `op` unlinks the link's source. git and mail servers move a
     /// file with a link followed by an unlink. If nothing came between the two, a move avoids creating the
     /// hidden directory (anchor) that a hard-linked file needs. Returns the result of the unlink.
-    pub fn turn_link_into_move(&mut self, op: &Op, now: Now) -> Option<pb::WriteResult> {
+    pub fn turn_link_into_move(
+        &mut self,
+        op: &Op,
+        now: Now,
+        shared: &mut SharedState,
+    ) -> Option<pb::WriteResult> {
         let Op::Unlink(unlink) = op else { return None };
         let Some(&HolderQueueItem { sequence, op: Op::HardLink(ref link), .. }) = self.unseen_link() else {
             return None;
@@ -402,6 +427,9 @@ impl ShardHolder {
         change.result = pb::WriteResult { result: Some(moved.result), time };
         change.unchanged = moved.unchanged;
         change.step = step;
+        if let Some((journal, item)) = shared.journal.as_mut().zip(self.queue.back()) {
+            journal.record_change(self, item);
+        }
         Some(pb::WriteResult { result: Some(Written::Done(pb::Done {})), time })
     }
 

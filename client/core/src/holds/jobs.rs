@@ -11,6 +11,7 @@ use eggs_proto::pb::{shard_reply, shard_request};
 use eggs_proto::{InodeId, ServiceError, ShardError, ShardId, Time, pb};
 
 use super::holder::{ChangeCallerState, HolderPhase, HolderQueueItem, HolderQueueItemKind, ShardHolder};
+use super::journal::JournaledWrite;
 use super::name_cache::{FILES_KNOWN_FOR, ListingProgress};
 use super::{HoldSequence, LIFETIME, SharedState};
 use crate::lease::Tenure;
@@ -70,6 +71,8 @@ pub(super) enum JobPurpose {
     /// Preserves the contents of the first queued change, which has failed, as a deleted entry in a directory
     /// on the given shard.
     Burial(ShardId),
+    /// Finds out which changes of a queue that was recovered from a journal are already applied.
+    Check,
 }
 
 impl JobPurpose {
@@ -79,7 +82,9 @@ impl JobPurpose {
             JobPurpose::Recalls => HolderJobKind::Recalls,
             JobPurpose::Page(..) => HolderJobKind::Page,
             JobPurpose::Store { .. } => HolderJobKind::Store,
-            JobPurpose::Batch(_) | JobPurpose::Late | JobPurpose::Burial(_) => HolderJobKind::Queue,
+            JobPurpose::Batch(_) | JobPurpose::Late | JobPurpose::Burial(_) | JobPurpose::Check => {
+                HolderJobKind::Queue
+            }
         }
     }
 }
@@ -92,6 +97,15 @@ pub struct JobId {
     pub(super) holder_shard: ShardId,
     holder: HoldSequence,
     purpose: JobPurpose,
+    journaled: Option<JournaledWrite>,
+}
+
+impl JobId {
+    /// Returns how to send the job's write, if that write concerns changes in the journal. The reply to such a
+    /// write may have any number of results.
+    pub fn journaled(&self) -> Option<JournaledWrite> {
+        self.journaled
+    }
 }
 
 #[derive(Debug)]
@@ -175,7 +189,7 @@ impl ShardHolder {
         Work::Write(pb::Write { ops, token: self.token, queue, unchanged: None, reader: None }, patience)
     }
 
-    pub fn jobs(&mut self, name: &str, now: Duration, shared: &SharedState) -> Vec<Job> {
+    pub fn jobs(&mut self, name: &str, now: Duration, shared: &mut SharedState) -> Vec<Job> {
         self.tidy(shared.covers_files, now);
         let mut jobs = Vec::new();
         for task in [
@@ -188,6 +202,8 @@ impl ShardHolder {
             let job = match (task, self.lease) {
                 _ if self.running.contains(&task) => None,
                 (HolderJobKind::Lease, _) => self.keep_lease(name, now),
+                (HolderJobKind::Store, _) if self.pending_check().is_some() => None,
+                (HolderJobKind::Queue, _) if self.pending_check().is_some() => Some(self.check_job()),
                 (HolderJobKind::Store, Some(_)) if matches!(self.phase, HolderPhase::Late(_)) => {
                     self.store_late(shared)
                 }
@@ -210,7 +226,8 @@ impl ShardHolder {
                     self.sent = self.queue.iter().take(count).next_back().map_or(self.sent, |it| it.sequence);
                 }
                 let shard = if let JobPurpose::Burial(shard) = purpose { shard } else { self.shard };
-                let id = JobId { shard, holder_shard: self.shard, holder: self.began, purpose };
+                let journaled = shared.journal.as_mut().and_then(|it| it.record_job(self, &purpose, &work));
+                let id = JobId { shard, holder_shard: self.shard, holder: self.began, purpose, journaled };
                 jobs.push(Job { id, work });
             }
         }
@@ -224,6 +241,9 @@ impl ShardHolder {
         let Some((_, tenure)) = self.lease else {
             return is_free(HolderJobKind::Lease).then_some(Duration::ZERO);
         };
+        if self.pending_check().is_some() {
+            return is_free(HolderJobKind::Queue).then_some(Duration::ZERO);
+        }
         let send_at = |item: &HolderQueueItem| {
             if self.is_urgent() { Duration::ZERO } else { item.queued_at + BATCH_DELAY }
         };
@@ -395,6 +415,7 @@ impl ShardHolder {
                 self.on_queue_reply(results, now, shared);
             }
             (JobPurpose::Late | JobPurpose::Burial(_), done) => self.on_replay_reply(done, shared),
+            (JobPurpose::Check, done) => self.on_check_reply(done, shared),
             // Release the write delegations if their recalls cannot be received, because other clients would
             // otherwise wait forever.
             (JobPurpose::Recalls, _) => self.retire(),
@@ -477,6 +498,10 @@ impl ShardHolder {
                 (HolderQueueItemKind::Change(change), _, written) => {
                     if let Some(Written::LocalMkdir(made)) = written {
                         self.placing = made.placing();
+                    }
+                    if let Some(journal) = &mut shared.journal {
+                        let outcome = pb::JournalOutcome { number: sequence.0, ..Default::default() };
+                        journal.record_outcome(self.shard, outcome);
                     }
                     if change.caller == ChangeCallerState::Waits {
                         shared.outcomes.insert(sequence, change.result);

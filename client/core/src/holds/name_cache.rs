@@ -136,6 +136,8 @@ pub(super) struct CachedInode {
     /// Whether this client created the inode, in which case no other file version has been created by
     /// appending to it.
     pub is_own: bool,
+    /// The directory in which a queued change has given the file its current name, if that is known.
+    pub directory: Option<InodeId>,
 }
 
 #[derive(Debug, Default)]
@@ -316,6 +318,7 @@ impl NameCache {
         if self.directories.contains_key(&inode) || self.inodes.contains_key(&inode) {
             let known = self.inodes.entry(inode).or_default();
             known.attributes = None;
+            known.directory = None;
             known.changed = sequence;
         } else if !inode.is_directory() {
             self.unrecorded = sequence;

@@ -244,6 +244,7 @@ impl Predictor<'_> {
         inherited_attributes: Option<InheritedAttributes>,
     ) -> Prediction {
         self.make(self.file_attributes(inode, file, inherited_attributes));
+        self.change(inode).directory = Some(InodeId(file.directory));
         // In these cases, whether the new file is a placeholder depends on the shard's feature level and on
         // the replaced file.
         let is_unsure = file.more.scratch || (file.is_placeholder && inherited_attributes.is_some());
@@ -378,6 +379,7 @@ impl Predictor<'_> {
         self.give(to.0, to.1, Some(inode));
         self.touch(from.0);
         self.touch(to.0);
+        self.change(inode).directory = Some(InodeId(to.0));
         let at = self.at;
         self.change(inode).attributes.iter_mut().for_each(|attributes| attributes.changed_at = at);
         let seen =

@@ -20,6 +20,7 @@ use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 
 use super::holder::{ChangeCallerState, HolderPhase, HolderQueueItem, QueuedChange, ShardHolder};
 use super::jobs::{Done, HolderJobKind, JobPurpose, Patience, Unstored, Work, is_busy, is_unstored, refusal};
+use super::journal::{JournalNotice, RecoveryCheck};
 use super::{Failure, Halt, SharedState, burial};
 
 /// The next step in replaying a change.
@@ -42,12 +43,17 @@ pub(super) enum ReplayStep {
 #[derive(Debug, Default)]
 pub(super) struct Late {
     /// Predicted inodes that were never created.
-    missing: BTreeSet<InodeId>,
+    pub missing: BTreeSet<InodeId>,
     /// The error that all later changes get once a change has failed.
-    stopped: Option<pb::Error>,
+    pub stopped: Option<pb::Error>,
     /// Whether an attempt to preserve a failed change's contents as a deleted entry has already failed. If
     /// so, later attempts do not wait for free space.
-    has_lost_contents: bool,
+    pub has_lost_contents: bool,
+    /// For a queue that was recovered from a journal, the check that must pass before the replay begins.
+    pub check: Option<RecoveryCheck>,
+    /// Whether the queue was recovered from a journal and must not be replayed. Its changes may have been
+    /// applied long ago, so they are not reported as failures.
+    pub is_set_aside: bool,
 }
 
 impl SharedState {
@@ -104,7 +110,8 @@ fn follow_up_error(error: &pb::Error) -> pb::Error {
 }
 
 /// Returns whether failing `item` with `error` loses a change that was already acknowledged to a program.
-fn is_loss(item: &HolderQueueItem, error: &pb::Error, defers: bool) -> bool {
+fn is_loss(item: &HolderQueueItem, error: &pb::Error) -> bool {
+    let is_deferred = item.change().is_some_and(|change| change.is_deferred);
     let is_answered = item.change().is_some_and(|change| change.caller == ChangeCallerState::Answered);
     is_answered
         && match &item.op {
@@ -113,7 +120,7 @@ fn is_loss(item: &HolderQueueItem, error: &pb::Error, defers: bool) -> bool {
             Op::Unlink(_) | Op::LocalRmdir(_) => !is_missing(error) && !is_taken(error),
             // Unless changes are acknowledged before they are durable (deferred), a failed placeholder is not
             // a loss, because closing its file waits for the shard.
-            Op::PutSmall(op) if op.placeholder => defers && !is_taken(error),
+            Op::PutSmall(op) if op.placeholder => is_deferred && !is_taken(error),
             _ => true,
         }
 }
@@ -137,6 +144,7 @@ impl ShardHolder {
         }
         if let HolderPhase::Late(late) = &mut self.phase
             && self.queue.is_empty()
+            && !late.is_set_aside
             && let Some(error) = late.stopped.take()
         {
             shared.paused_until = now + HOLD_PAUSE;
@@ -147,7 +155,8 @@ impl ShardHolder {
 
     fn reason_to_skip(&self) -> Option<pb::Error> {
         let HolderPhase::Late(late) = &self.phase else { return None };
-        let first = self.queue.front().filter(|_| !self.running.contains(&HolderJobKind::Queue))?;
+        let is_waiting = self.running.contains(&HolderJobKind::Queue) || late.check.is_some();
+        let first = self.queue.front().filter(|_| !is_waiting)?;
         let Some(change) = first.change().filter(|change| change.caller != ChangeCallerState::Gone) else {
             return Some(ShardError::NotFound.bare());
         };
@@ -339,7 +348,8 @@ impl ShardHolder {
         late.has_lost_contents |= destination.is_none();
         change.buried_in = destination;
         change.unstored = None;
-        if !is_taken(&error) && change.placeholder.is_some_and(|it| !late.missing.contains(&it)) {
+        let has_placeholder = change.placeholder.is_some_and(|it| !late.missing.contains(&it));
+        if has_placeholder && !is_taken(&error) && !late.is_set_aside {
             change.step = ReplayStep::Remove(error);
         } else {
             self.finish_late(Err(error), shared);
@@ -347,18 +357,32 @@ impl ShardHolder {
     }
 
     /// Removes the first item from the queue and records its outcome.
-    fn finish_late(&mut self, outcome: Result<pb::WriteResult, pb::Error>, shared: &mut SharedState) {
+    pub(super) fn finish_late(
+        &mut self,
+        outcome: Result<pb::WriteResult, pb::Error>,
+        shared: &mut SharedState,
+    ) {
         let Some(item) = self.pop() else { return };
         let Some(change) = item.change() else { return };
         let HolderPhase::Late(late) = &mut self.phase else { return };
+        let mut record = pb::JournalOutcome { number: item.sequence.0, ..Default::default() };
         match outcome.as_ref().map(|result| &result.result) {
             Ok(Some(
                 Written::Link(pb::LinkReply { inode, .. })
                 | Written::LocalMkdir(pb::LocalMkdirReply { inode, .. }),
             )) if creates_inode(&item.op) => {
                 shared.renumbered.insert(change.inode.0, *inode);
+                record.predicted = change.inode.0;
+                record.real = *inode;
             }
             Ok(_) => {}
+            Err(_) if late.is_set_aside => {
+                record.stopped.clone_from(&late.stopped);
+                if let Some((journal, directory)) = shared.journal.as_mut().zip(change.buried_in) {
+                    let name = burial::name(&item.place().1, change.inode);
+                    journal.notify(JournalNotice::Preserved { directory, name });
+                }
+            }
             Err(error) => {
                 // The failure to create the file has already been reported, so do not report its attribute
                 // changes too.
@@ -367,15 +391,19 @@ impl ShardHolder {
                     && late.missing.contains(&change.inode);
                 if creates_inode(&item.op) {
                     late.missing.insert(change.inode);
+                    record.predicted = change.inode.0;
                 }
-                if is_loss(&item, error, shared.defers) && !is_implied {
-                    late.stopped.get_or_insert_with(|| follow_up_error(error));
+                if is_loss(&item, error) && !is_implied {
+                    record.stopped = Some(late.stopped.get_or_insert_with(|| follow_up_error(error)).clone());
                     let (directory, name) = item.place();
                     let buried_as = change.buried_in.map(|_| burial::name(&name, change.inode));
                     let buried_in = change.buried_in.unwrap_or(directory);
                     shared.fail(Failure { directory, name, error: error.clone(), buried_as, buried_in });
                 }
             }
+        }
+        if let Some(journal) = &mut shared.journal {
+            journal.record_outcome(self.shard, record);
         }
         if change.caller == ChangeCallerState::Waits {
             let refused = |error| pb::WriteResult { result: Some(Written::Error(error)), time: 0 };

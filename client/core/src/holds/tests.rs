@@ -1,6 +1,8 @@
 //! Tests a holder against a fake shard, which accepts everything except reserved places and waiting
 //! contents, and records the operations that it receives.
 
+mod journal;
+
 use eggs_proto::pb::write_result::Result as Written;
 use eggs_proto::{InodeType, ServiceError, ShardError};
 

@@ -5,6 +5,7 @@
 //! `--foreground` the command serves the mount itself. `deploy/systemd/eggs-mount@.service` uses that mode,
 //! with systemd as the supervisor. Containers have no systemd, and add `--keep-mounted`.
 
+mod durable;
 mod kept;
 mod serve;
 
@@ -25,6 +26,7 @@ use eggs_trees::times::typed_duration;
 use eggs_trees::{About, ClusterPath, sizes};
 use tokio::io::AsyncReadExt as _;
 
+use self::durable::{DurabilityMode, DurableArg};
 use crate::args::AtArg;
 use crate::cache::{CacheArgs, CacheDir, PeerArgs, duration_or_none, period};
 use crate::context::CommandContext;
@@ -103,10 +105,8 @@ pub struct MountArgs {
     /// databases
     #[arg(long)]
     whole_files: bool,
-    /// When namespace changes and small files become durable. With fsync, close does not wait for the
-    /// cluster, and a crash loses the most recent changes
-    #[arg(long, value_name = "WHEN", value_enum, default_value = "close")]
-    durable: DurabilityMode,
+    #[command(flatten)]
+    durable: DurableArg,
     /// Take no holds (delegations) on directories, not even for reading. The mount is slower, but other hosts
     /// never wait 6 s for a directory when the mount dies
     #[arg(long, conflicts_with = "durable")]
@@ -170,12 +170,6 @@ pub struct MountArgs {
 enum LockScope {
     Cluster,
     Host,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum DurabilityMode {
-    Close,
-    Fsync,
 }
 
 fn lock_ttl(text: &str) -> Result<Duration, String> {
@@ -325,7 +319,8 @@ impl MountArgs {
             (self.no_holds, "--no-holds"),
             (self.no_cache, "--no-cache"),
             (self.offline, "--offline"),
-            (self.durable == DurabilityMode::Fsync, "--durable=fsync"),
+            (self.durable.typed == Some(DurabilityMode::Close), "--durable=close"),
+            (self.durable.typed == Some(DurabilityMode::Fsync), "--durable=fsync"),
         ];
         command.args(flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)));
         let log = self.log.as_deref().map(std::path::absolute).transpose()?;

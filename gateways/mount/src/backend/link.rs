@@ -1,6 +1,7 @@
 //! link(2).
 
-use eggs_client::{Durable, Replace};
+use eggs_client::Replace;
+use eggs_client::internal::Internal;
 use eggs_mount_core::request::NameInDir;
 use eggs_mount_core::{Answer, Errno, NodeId};
 use eggs_proto::InodeId;
@@ -29,7 +30,7 @@ impl RunningMount {
     /// loses a name. Otherwise a link that is still queued and the removal would be merged into a move, and
     /// the writer would consider the file removed.
     pub async fn settle_links(&self, node: Option<NodeId>) {
-        let Some(node) = node.filter(|_| self.writable.shared.durable == Durable::AtSync) else { return };
+        let Some(node) = node.filter(|_| Internal(&self.cluster.client).defers()) else { return };
         let may_be_linked = self.names().is_open_with_unseen_link(node);
         if may_be_linked {
             self.may_have_links(node).await;

@@ -4,7 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use eggs_client::{Durable, LateFailure};
+use eggs_client::LateFailure;
+use eggs_client::internal::Internal;
 use eggs_mount_core::request::NameInDir;
 use eggs_mount_core::{Errno, NodeId, Reply};
 use futures_util::future::join_all;
@@ -32,7 +33,7 @@ pub(crate) struct LateErrors {
 impl RunningMount {
     /// Completes the fsync of a file, whose publication may only have been queued.
     pub async fn sync_file(&self) -> Result<(), Errno> {
-        if self.writable.shared.durable == Durable::AtOnce { Ok(()) } else { self.sync_queues().await }
+        if Internal(&self.cluster.client).defers() { self.sync_queues().await } else { Ok(()) }
     }
 
     /// Waits until all changes acknowledged so far are durable. Fails once after a change was refused.

@@ -3,9 +3,10 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use eggs_client::internal::Internal;
 use eggs_client::upkeep::{ClaimFinder, RedundancyClaim, Upkeep};
 use eggs_client::{Client, ClientError, Directory, Durable, Metadata, MountRoot, MountWarnings, Policies};
 use eggs_daemon::memory;
@@ -16,7 +17,8 @@ use eggs_mount_core::request::NameInDir;
 use eggs_proto::limits::UNFINISHED_MAX;
 use eggs_proto::lineage::Lineage;
 use eggs_proto::names::mount_text;
-use eggs_proto::{InodeId, Time};
+use eggs_proto::pb::Durability;
+use eggs_proto::{InodeId, Time, policy};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{sleep, timeout};
@@ -70,7 +72,10 @@ pub(crate) struct SharedWriteState {
     pub kept: KeptVersions,
     pub rules: Rules,
     pub locks: LockTable,
-    pub durable: Durable,
+    /// Whether the policy `durable` decides when changes are acknowledged.
+    follows_durable_policy: bool,
+    /// Whether any directory that this mount has seen sets the policy `durable=fsync`.
+    has_seen_fsync_policy: AtomicBool,
     /// A request fails after making no progress for this long.
     pub grace: Duration,
     /// Whether the mount is read-only.
@@ -154,7 +159,8 @@ impl SharedWriteState {
             kept: KeptVersions::default(),
             rules: Rules { stream_after: STREAM_AFTER.min(limit / 4), whole_files: more.whole_files },
             locks: LockTable::new(options, more),
-            durable: more.durable,
+            follows_durable_policy: more.follows_durable_policy && more.durable == Durable::AtOnce,
+            has_seen_fsync_policy: AtomicBool::new(false),
             grace: options.grace,
             policies: Mutex::default(),
             links: Mutex::default(),
@@ -331,6 +337,17 @@ impl SharedWriteState {
         Arc::clone(&recent.get_or_insert_with(begin).1)
     }
 
+    /// Applies the policy `durable` to a change that needs no other policy of its directory. This costs no
+    /// request in a mount that has never seen `durable=fsync`.
+    pub async fn apply_durable_policy(&self, directory: InodeId) {
+        let is_needed = self.follows_durable_policy && self.has_seen_fsync_policy.load(Ordering::Relaxed);
+        if is_needed && self.with_quotas(directory).await.is_none() {
+            Internal(&self.client).set_defers_in(directory, false);
+        }
+    }
+
+    /// Returns the effective policies of a directory, and tells the client whether `durable` lets it
+    /// acknowledge the directory's changes early.
     async fn policies(&self, inode: InodeId) -> Result<Policies, ClientError> {
         let mut lineage = Lineage::of(inode);
         let mut again = true;
@@ -353,6 +370,10 @@ impl SharedWriteState {
             lineage.add_with(&own, parent);
             self.learn(missing, own, parent);
         }
+        if self.follows_durable_policy {
+            let defers = policy::durable(&lineage.policies) == Some(Durability::Fsync);
+            Internal(&self.client).set_defers_in(inode, defers);
+        }
         Ok(lineage.policies)
     }
 
@@ -366,6 +387,9 @@ impl SharedWriteState {
 
     /// Caches the policies that are set on a directory.
     pub fn learn(&self, directory: InodeId, own: Policies, parent: InodeId) {
+        if policy::durable(&own) == Some(Durability::Fsync) {
+            self.has_seen_fsync_policy.store(true, Ordering::Relaxed);
+        }
         self.policies.lock().learn(directory, own, parent, self.started.elapsed());
     }
 }

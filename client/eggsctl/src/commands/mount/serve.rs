@@ -182,7 +182,11 @@ impl MountArgs {
         more.nfs = self.nfs;
         more.suid = self.suid;
         more.dev = self.dev;
-        more.durable = if self.durable == DurabilityMode::Fsync { Durable::AtSync } else { Durable::AtOnce };
+        if self.durable.typed == Some(DurabilityMode::Fsync) {
+            more.durable = Durable::AtSync;
+        }
+        // NFS promises its clients that changes to names are durable, so a policy must not weaken an export.
+        more.follows_durable_policy = self.durable.typed.is_none() && !self.nfs;
         (more.host_locks, more.lock_lifetime) = (self.locks == LockScope::Host, Some(self.lock_ttl));
         let served = eggs_mount::serve_at(client, pending, (&options, more), stop, &ready).await;
         eggs_daemon::systemd::stopping();
