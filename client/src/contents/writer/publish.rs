@@ -20,11 +20,14 @@ use crate::contents::eden::reserved::RESERVED_FILE_BYTES_MAX;
 use crate::error::{ClientError, Refusal, Result, if_found};
 use crate::names::by_path::{check_name, done, is_changed};
 use crate::types::{CreateOptions, Death, MoreAttributes, Published, Replace};
-use crate::{Client, Directory, SMALL_FILE_BYTES_MAX};
+use crate::{Client, Directory};
 use eggs_client_core::holds::Urgency;
 
 /// How long to wait for a fresh cluster map.
 const MAP_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum size of a file that waits in the queue of a write delegation (hold). The queue writes each block
+/// with one request, and a block of a mirrored file is as long as the file.
+const QUEUED_FILE_BYTES_MAX: usize = crate::contents::blocks_many::REQUEST_BYTES_MAX;
 
 impl Client {
     /// Returns whether [`FileWriter::publish`] is available. That requires all hosts to run this version and
@@ -229,12 +232,12 @@ impl FileWriter {
     async fn queue(&self, replace: Replace, expected: InodeId) -> Result<Option<Published>> {
         let shared = &self.directory.client.shared;
         let eden = &self.eden;
-        let is_short = !eden.has_begun() && self.buffer.len() as u64 <= SMALL_FILE_BYTES_MAX;
+        let is_short = !eden.has_begun() && self.buffer.len() <= QUEUED_FILE_BYTES_MAX;
         if !is_short
             || eden.fence.is_some()
             || eden.new_version.is_some()
             || eden.more.afterwards.is_some()
-            || !shared.defers()
+            || !shared.defers_in(self.directory.inode)
         {
             return Ok(None);
         }
