@@ -248,6 +248,11 @@ bugs! {
     HoldsForEver = "holds-for-ever", caught by Holds, seed 2 of Holds;
     /// A delegation holder acknowledges a sync before its queue is durable.
     SyncSkipsQueue = "sync-skips-queue", caught by Holds, seed 2 of Holds;
+    /// A delegation holder acknowledges a change before the change is in its journal.
+    AnswerSkipsJournal = "answer-skips-journal", caught by Holds, seed 2 of Holds;
+    /// A delegation holder sends journaled changes in an ordinary session, so its successor cannot tell which
+    /// of them were applied.
+    JournalSkipsSession = "journal-skips-session", caught by Holds, seed 2 of Holds;
     /// A leader recalls read delegations but proposes the write without waiting for the recall.
     WriteSkipsRecall = "write-skips-recall", caught by Readers, seed 1 of Readers;
     /// A new leader does not wait for the read delegations that the previous leader granted.

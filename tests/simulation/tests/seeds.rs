@@ -201,7 +201,8 @@ fn planted_bugs_are_caught() {
     let stale_reads = &[Bug::WriteSkipsRecall, Bug::NewLeaderForgetsReaders, Bug::GrantInFlight];
     let of_janitor =
         &[Bug::RefitErasesNew, Bug::ThinsInDoubt, Bug::GateForgetsGarbage, Bug::MoveErasesBlocks];
-    let always = early.chain(of_buckets).chain(stale_reads).chain(of_janitor).chain(&[Bug::AckBeforeSync]);
+    let early_answers = &[Bug::AckBeforeSync, Bug::JournalSkipsSession];
+    let always = early.chain(of_buckets).chain(stale_reads).chain(of_janitor).chain(early_answers);
     let bugs = Bug::ALL.iter().step_by(stride).chain(always).collect::<BTreeSet<_>>();
     on_all_cores(bugs.into_iter().copied(), |bug| match catch(bug) {
         Ok(seed) if seed == bug.seed() => {}

@@ -550,10 +550,22 @@ impl Calls {
         write: pb::Write,
         until: u64,
     ) -> Result<Vec<pb::WriteResult>, GaveUp> {
-        let count = write.ops.len();
         let lane = self.port.take_lane();
-        let answer = self.shard(shard, ShardOp::Write(write), (lane.session, lane.sequence), until).await?;
+        let results = self.write_in_session(shard, write, (lane.session, lane.sequence), until).await?;
         self.port.answered(lane);
+        Ok(results)
+    }
+
+    /// Like [`Calls::write_as_is`], with the caller's session and sequence number.
+    pub(super) async fn write_in_session(
+        &self,
+        shard: ShardId,
+        write: pb::Write,
+        ids: Ids,
+        until: u64,
+    ) -> Result<Vec<pb::WriteResult>, GaveUp> {
+        let count = write.ops.len();
+        let answer = self.shard(shard, ShardOp::Write(write), ids, until).await?;
         let error = match answer {
             Ok(ShardAnswer::Write(reply)) => return Ok(reply.results),
             Ok(_) => ShardError::Internal,

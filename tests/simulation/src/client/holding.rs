@@ -2,10 +2,12 @@
 //! competing client without delegations reads and changes the same directory.
 //!
 //! A single future plays both clients, one request at a time, so a simple map predicts every reply. The
-//! holder misbehaves: it stalls for longer than its lease, and disappears with a full queue. Contents that
+//! holder misbehaves: it stalls for longer than its lease, disappears with a full queue, and
+//! crashes so that a successor replays its journal. Contents that
 //! need blocks are covered by the tests with real processes.
 
 mod conflict;
+mod crash;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -15,7 +17,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use eggs_client_core::holds::{Change, Done, Holds, JobId, LIFETIME, Now, Read, Urgency, Work};
+use eggs_client_core::holds::{Change, Done, Holds, Job, JobId, LIFETIME, Now, Read, Urgency, Work};
 use eggs_proto::pb::shard_reply::Result as Reply;
 use eggs_proto::pb::shard_request::Op as Request;
 use eggs_proto::pb::write_op::Op;
@@ -23,6 +25,7 @@ use eggs_proto::pb::write_result::Result as Written;
 use eggs_proto::{InodeId, pb};
 use eggs_wire_core::ask::Link;
 
+use self::crash::JournalFile;
 use super::calls::Calls;
 use super::port::Sleep;
 use super::workload::Workload;
@@ -56,6 +59,7 @@ struct Session<'a> {
     seen: &'a RefCell<LeaseObservations>,
     directory: InodeId,
     holds: Holds,
+    journal: Option<JournalFile>,
     running: Vec<Running<'a>>,
     timer: Option<(Duration, Sleep)>,
     /// The holder's names after each change since its last sync. The last element is the state that was
@@ -79,6 +83,10 @@ impl Workload {
             let mut holds = Holds::new(self.prefix.clone(), self.port().entropy(), self.port().chance(75));
             // The competing client sets no attributes, so this is true at every level.
             holds.set_covers_files(true);
+            let journal = (holds.defers() && self.calls.reader.is_none()).then(JournalFile::default);
+            if journal.is_some() {
+                holds.start_journal(self.port().entropy());
+            }
             let running = Vec::new();
             let states = vec![Names::new()];
             let began = Link::now(self.port());
@@ -91,6 +99,7 @@ impl Workload {
                     seen,
                     directory,
                     holds,
+                    journal,
                     running,
                     timer: None,
                     states,
@@ -157,7 +166,7 @@ impl Workload {
         Some(reply.unwrap_or_else(|error| Reply::Error(error.into())))
     }
 
-    async fn perform(&self, at: InodeId, work: Work, seen: &RefCell<LeaseObservations>) -> Done {
+    async fn perform(&self, at: InodeId, id: &JobId, work: Work, seen: &RefCell<LeaseObservations>) -> Done {
         let write = match work {
             Work::Write(write, _) => conflict::with_bug(write, self.port().cluster.bug),
             Work::Read(request) => {
@@ -171,10 +180,15 @@ impl Workload {
         let lease = write.queue.as_ref().and_then(|queue| Some(queue.ops.first()?.lease));
         let is_ended = lease.is_some() && lease == seen.borrow().ended;
         let sent = Link::now(self.port());
-        let Ok(results) = self.calls.write_as_is(at.shard(), write, self.port().now() + PATIENCE).await
-        else {
-            return Done::Unanswered;
-        };
+        let until = self.port().now() + PATIENCE;
+        let written =
+            match id.journaled().filter(|_| self.port().cluster.bug != Some(Bug::JournalSkipsSession)) {
+                Some(it) => {
+                    self.calls.write_in_session(at.shard(), write, (it.session, it.sequence), until).await
+                }
+                None => self.calls.write_as_is(at.shard(), write, until).await,
+            };
+        let Ok(results) = written else { return Done::Unanswered };
         match results.first().and_then(|first| first.result.as_ref()) {
             Some(Written::Error(_)) => self.port().sleep(10 * MILLISECOND).await,
             Some(Written::Lease(reply)) => seen.borrow_mut().renewed = Some((reply.lease, sent)),
@@ -209,6 +223,8 @@ impl Session<'_> {
                 18 if port.chance(30) => self.competitor_puts(false).await?,
                 19 if port.chance(20) => return self.competitor_lists(false).await,
                 19 if port.chance(40) => return self.conflict().await,
+                17 | 18 if self.journal.is_some() => self.crash().await?,
+                19 if self.journal.is_some() => return self.cut_power().await,
                 _ => {}
             }
         }
@@ -242,9 +258,14 @@ impl Session<'_> {
             let seen = self.seen;
             let at = self.directory;
             let now = self.steady();
-            for job in self.holds.jobs(now) {
-                self.running
-                    .push(Box::pin(async move { (job.id, workload.perform(at, job.work, seen).await) }));
+            for Job { id, work } in self.holds.jobs(now) {
+                if let Some(journaled) = id.journaled() {
+                    self.write_journal(journaled.after);
+                }
+                self.running.push(Box::pin(async move {
+                    let done = workload.perform(at, &id, work, seen).await;
+                    (id, done)
+                }));
             }
             let mut polled = self.running.iter_mut().map(|job| job.as_mut().poll(context)).enumerate();
             let ended =
@@ -288,7 +309,12 @@ impl Session<'_> {
                 .filter(|change| !matches!(change, Change::Later))
         };
         let written = match self.until(change).await {
-            Change::Answered(result) => result.result,
+            Change::Answered(result) => {
+                if workload.port().cluster.bug != Some(Bug::AnswerSkipsJournal) {
+                    self.write_journal(self.holds.journal_end());
+                }
+                result.result
+            }
             Change::Awaited(sequence) => self.until(|holds| holds.outcome(sequence)).await.result,
             Change::Later | Change::Unforeseen => {
                 let pass = self.holds.pass(shard, std::slice::from_ref(&op), self.steady());
