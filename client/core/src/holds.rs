@@ -44,7 +44,7 @@ use eggs_proto::{InodeId, ShardId, Time, pb};
 
 use self::bypass::Expectation;
 use self::choice::DirectoryActivity;
-use self::holder::ShardHolder;
+use self::holder::{HolderPhase, ShardHolder};
 pub use self::jobs::{Done, Job, JobId, Patience, Unstored, Work};
 use self::journal::Journal;
 pub use self::journal::{
@@ -576,6 +576,11 @@ impl Holds {
     /// created jobs, and at the time that [`Holds::due_at`] returns.
     pub fn jobs(&mut self, now: Duration) -> Vec<Job> {
         self.holders.values_mut().for_each(|holder| holder.skip_late(now, &mut self.shared));
+        if let Some(journal) = &mut self.shared.journal
+            && !self.holders.values().any(|holder| matches!(holder.phase, HolderPhase::Holding))
+        {
+            journal.remove_if_empty();
+        }
         self.holders.values_mut().flat_map(|holder| holder.jobs(&self.name, now, &mut self.shared)).collect()
     }
 
@@ -592,9 +597,6 @@ impl Holds {
         }
         if self.holders.is_empty() && self.shared.renumbered.len() > REMEMBERED_MAX {
             self.shared.renumbered.clear();
-        }
-        if let Some(journal) = self.shared.journal.as_mut().filter(|_| self.holders.is_empty()) {
-            journal.remove_if_empty();
         }
     }
 }

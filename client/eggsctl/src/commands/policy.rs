@@ -64,8 +64,7 @@ Policies, as `policy get` prints them (sizes are powers of 1024):
   stripe=SIZE            cells of about SIZE, 4K to 16M; each has its own checksum.
   share=on|off           copies and new versions share unchanged bytes with their sources. Programs of 0.2.0 cannot read
                          such files. On in new clusters, off in upgraded ones; only admins may set it.
-  durable=close|fsync    with fsync, mounts behave as with --durable fsync here, unless they were started with
-                         --durable close. Only admins may set it.
+  durable=close|fsync    the default of `mount --durable` for this tree. Only admins may set it.
   cloud=TIME             contents of this age are copied to the bucket; or never.
   local=TIME             contents of this age leave the disks once they are copied, and younger ones if the disks are
                          90 % full; or all. Spans under 1M stay.
