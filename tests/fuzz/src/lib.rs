@@ -13,6 +13,7 @@ mod backups;
 mod blocks;
 mod forms;
 mod memory;
+mod mount_journal;
 mod pages;
 mod policies;
 
@@ -54,6 +55,7 @@ pub const TARGETS: &[Target] = &[
     blocks::JOURNAL,
     backups::MANIFEST,
     backups::RUN,
+    mount_journal::JOURNAL,
     policies::TEXT,
     policies::STORED,
 ];

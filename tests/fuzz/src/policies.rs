@@ -22,6 +22,9 @@ fn check_text(input: &[u8]) -> bool {
         Parsed::Kept(kept) => check_valid(&keeping(kept)),
         Parsed::Locked(is_on) => assert_reads_as("locked", text::switch_text(is_on), &parsed),
         Parsed::Share(is_on) => assert_reads_as("share", text::switch_text(is_on), &parsed),
+        Parsed::Durable(durable) => {
+            assert_reads_as("durable", eggs_proto::policy::durable_name(durable), &parsed);
+        }
         Parsed::Lifetime(word, ns) => assert_reads_as(word.name(), &text::lifetime_text(word, ns), &parsed),
         Parsed::Versioning(change) => {
             assert!(matches!(change, VersioningChange::On | VersioningChange::Suspend));
