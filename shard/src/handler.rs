@@ -17,11 +17,13 @@ use eggs_proto::{
     ClusterId, InodeId, Message, ServiceError, SessionId, ShardError, ShardId, Time, backups, pb,
 };
 use eggs_replica::{Loads, Measured, Shell, ShellOptions, Unanswered};
+use eggs_shard_core::prepare::{ChoiceSources, prepare_with};
 use eggs_shard_core::quota::MissingQuotaInput;
 use eggs_shard_core::read_mode::ReadKind;
+use eggs_shard_core::rotation::DomainRotation;
 use eggs_shard_core::shared_holds::{SharedHoldAdmission, WRITE_WAIT_MAX};
 use eggs_shard_core::{
-    Admitted, Cluster, admit, check_room, holds, limited_purge, locked, object_lock, prepare, settings,
+    Admitted, Cluster, admit, check_room, holds, limited_purge, locked, object_lock, settings,
 };
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -63,6 +65,7 @@ struct WriteContext {
     refused_renames: object_lock::RefusedRenames,
     /// The write's quota state, or `None` in a cluster without quotas.
     bill: Option<Mutex<WriteQuotaState>>,
+    rotation: Arc<Mutex<DomainRotation>>,
 }
 
 /// Outcome of one attempt at a write.
@@ -92,6 +95,8 @@ pub(crate) struct ShardHandler {
     pub(crate) allowed_locks: Arc<Mutex<object_lock::AllowedLocksCache>>,
     /// How many more bytes of waiting contents this host accepts. Each heartbeat computes the value again.
     pub(crate) waiting_allowance: Arc<Mutex<u64>>,
+    /// Shared by all shards that this daemon leads.
+    pub(crate) rotation: Arc<Mutex<DomainRotation>>,
 }
 
 impl ShardHandler {
@@ -169,8 +174,17 @@ impl ShardHandler {
             None => None,
         };
         let bill = self.bill(header, &write).await?.map(Mutex::new);
-        let writer =
-            Arc::new(WriteContext { caller, authorized, reach, locks, refused_locks, refused_renames, bill });
+        let rotation = Arc::clone(&self.rotation);
+        let writer = Arc::new(WriteContext {
+            caller,
+            authorized,
+            reach,
+            locks,
+            refused_locks,
+            refused_renames,
+            bill,
+            rotation,
+        });
         let reply = self.attempts(shard, header, &writer, &write).await;
         if let Some((bill, registry)) = writer.bill.as_ref().zip(self.registry.get()) {
             match &reply {
@@ -423,7 +437,11 @@ impl WriteContext {
     ) -> Result<pb::ShardCommand, pb::Error> {
         // The command's instant will be later than all earlier ones, even if the local clock is behind.
         let now = now.max(eggs_machine::group::clock(view).unwrap_or(now));
-        let mut command = prepare(shard, view, write, self.authorized, now, &mut entropy, cluster)?;
+        // Shards may be prepared on several threads. They choose at random rather than wait for each other.
+        let mut rotation = self.rotation.try_lock();
+        let sources = ChoiceSources { entropy: &mut entropy, rotation: rotation.as_deref_mut() };
+        let mut command = prepare_with(shard, view, write, self.authorized, now, sources, cluster)?;
+        drop(rotation);
         settings::guard(view, &mut command, &self.caller).map_err(|error| internal(shard, &error))?;
         if let Some(checked) = &self.locks {
             locked::guard(&mut command, checked);

@@ -73,6 +73,7 @@ impl StoreService for Service {
             credit: Arc::new(CreditManager::new(store.handle().clone())),
             allowed_locks: Arc::default(),
             waiting_allowance: Arc::default(),
+            rotation: Arc::default(),
         };
         Ok(Service { handler, cluster, uncounted: Notify::new(), store })
     }

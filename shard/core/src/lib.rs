@@ -214,6 +214,7 @@ pub mod read_mode;
 mod removal;
 mod reserved;
 mod rights;
+pub mod rotation;
 pub mod schema;
 pub mod settings;
 pub mod shapes;

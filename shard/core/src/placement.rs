@@ -15,6 +15,8 @@
 //!    than [`WEIGHT_RATIO_MAX`] times as likely as another, because new data is read most and an empty disk
 //!    among full ones would have to serve all of it. Slow disks have less weight, as do the domains and disks
 //!    to which the writer is sending the most.
+//! 7. If the writer is sending nothing else, domains take turns in receiving long blocks, in proportion to their
+//!    weights ([`crate::rotation`]).
 
 use std::collections::BTreeMap;
 
@@ -24,6 +26,7 @@ use eggs_proto::policy::class_name;
 use eggs_rules::hardware::{DiskPool, SLOW_SHARE};
 
 use crate::cluster::{Candidate, Cluster, Domain};
+use crate::rotation::DomainRotation;
 
 /// Maximum ratio between the free-space weights of two disks (rule 6 above). Four new disks next to forty
 /// full ones still get a fair share of all writes.
@@ -34,6 +37,9 @@ const WEIGHT_RATIO_MAX: u64 = 8;
 const BUSY_FACTOR: u64 = 32;
 /// Maximum number of blocks to which `BUSY_FACTOR` applies.
 const BUSY_BLOCKS_MAX: usize = 3;
+
+/// Minimum size of blocks for which domains take turns. Smaller blocks do not occupy a link for long.
+const ROTATED_BLOCK_BYTES_MIN: u64 = 512 << 10;
 
 /// The blocks to place, and the constraints on their placement.
 pub(crate) struct PlacementRequest<'a> {
@@ -110,6 +116,18 @@ pub(crate) fn choose(
     wanted: &PlacementRequest<'_>,
     entropy: &mut dyn FnMut() -> u64,
 ) -> Option<Placement> {
+    choose_in_turn(cluster, wanted, entropy, None)
+}
+
+/// Like [`choose`], but also applies rule 7 if there is a `rotation`.
+pub(crate) fn choose_in_turn(
+    cluster: &Cluster,
+    wanted: &PlacementRequest<'_>,
+    entropy: &mut dyn FnMut() -> u64,
+    rotation: Option<&mut DomainRotation>,
+) -> Option<Placement> {
+    let mut rotation =
+        rotation.filter(|_| wanted.busy.is_empty() && wanted.block_size >= ROTATED_BLOCK_BYTES_MIN);
     let usable = || cluster.writable_in(wanted.pool).filter(|service| wanted.can_take(service));
     let least_weight = usable().map(free_mib).max().unwrap_or(0) / WEIGHT_RATIO_MAX;
     let dues = cluster.hardware.required_placements(
@@ -150,9 +168,14 @@ pub(crate) fn choose(
             domains.entry(service.domain).or_default().add_block(cluster.domains.drive(holding), wanted);
         }
     }
+    let ids: Vec<Domain> = domains.keys().copied().collect();
     let mut domains: Vec<DomainCandidates> = domains.into_values().collect();
+    let mut choose_domain = |weights: Vec<u64>, entropy: &mut dyn FnMut() -> u64| match &mut rotation {
+        Some(rotation) => rotation.choose(&Vec::from_iter(ids.iter().copied().zip(weights)), entropy),
+        None => weighted(weights.into_iter(), entropy()),
+    };
     let services: Option<Vec<u64>> =
-        (0..wanted.blocks).map(|_| pick(&mut domains, wanted, entropy)).collect();
+        (0..wanted.blocks).map(|_| pick(&mut domains, wanted, entropy, &mut choose_domain)).collect();
     let under_spread = domains.iter().any(|domain| domain.used > 1);
     services.map(|services| Placement { services, under_spread })
 }
@@ -242,6 +265,7 @@ fn pick(
     domains: &mut [DomainCandidates],
     wanted: &PlacementRequest<'_>,
     entropy: &mut dyn FnMut() -> u64,
+    choose_domain: &mut impl FnMut(Vec<u64>, &mut dyn FnMut() -> u64) -> Option<usize>,
 ) -> Option<u64> {
     let ranks =
         domains.iter().flat_map(|domain| domain.candidates.iter().map(|service| domain.rank(service)));
@@ -251,7 +275,7 @@ fn pick(
     };
     let domain_weight =
         |domain: &DomainCandidates| domain.candidates.iter().map(|service| weight(domain, service)).sum();
-    let domain = weighted(domains.iter().map(domain_weight), entropy())?;
+    let domain = choose_domain(domains.iter().map(domain_weight).collect(), entropy)?;
     let domain = &mut domains[domain];
     let service = weighted(domain.candidates.iter().map(|service| weight(domain, service)), entropy())?;
     let service = domain.candidates.swap_remove(service);

@@ -19,6 +19,7 @@ use crate::leases::LOCK_OPS_MAX;
 use crate::ops::place_replacements::{BlocksToReplace, blocks_to_replace};
 use crate::ops::replace_blocks::{check_indexes, pending_blocks};
 use crate::placement::{self, PlacementRequest};
+use crate::rotation::DomainRotation;
 use crate::{fitting, holds, level, reserved, schema, shapes, span, waiting};
 
 /// Makes the choices for a write, based on the leader's current state.
@@ -38,7 +39,38 @@ pub fn prepare<T: Table + ?Sized>(
     entropy: &mut dyn FnMut() -> u64,
     cluster: &Cluster,
 ) -> Result<pb::ShardCommand, pb::Error> {
-    let view: &dyn Table = &ByRef(view);
+    prepare_with(
+        shard,
+        &ByRef(view),
+        write,
+        authorized,
+        now,
+        ChoiceSources { entropy, rotation: None },
+        cluster,
+    )
+}
+
+/// The state from which a leader makes its choices, apart from the shard's rows and the cluster map.
+#[expect(missing_debug_implementations, reason = "a closure cannot be printed")]
+pub struct ChoiceSources<'a> {
+    pub entropy: &'a mut dyn FnMut() -> u64,
+    /// If this is `None`, failure domains are chosen at random.
+    pub rotation: Option<&'a mut DomainRotation>,
+}
+
+/// Like [`prepare`], but can let failure domains take turns.
+///
+/// # Errors
+/// Same as [`prepare`].
+pub fn prepare_with(
+    shard: ShardId,
+    view: &dyn Table,
+    write: pb::Write,
+    authorized: bool,
+    now: Time,
+    ChoiceSources { entropy, rotation }: ChoiceSources<'_>,
+    cluster: &Cluster,
+) -> Result<pb::ShardCommand, pb::Error> {
     if write.ops.is_empty() || write.ops.len() > BATCH_OPS_MAX {
         return Err(ShardError::Malformed.with(format_args!("{} operations", write.ops.len())));
     }
@@ -77,7 +109,7 @@ pub fn prepare<T: Table + ?Sized>(
     if !write.queue.as_ref().is_none_or(fits) {
         return Err(ShardError::Malformed.with("queue"));
     }
-    let mut preparation = Preparation { shard, view, now, entropy, cluster, meta: &meta };
+    let mut preparation = Preparation { shard, view, now, entropy, rotation, cluster, meta: &meta };
     let ops = write.ops.into_iter().map(|op| preparation.choose(op)).collect::<Result<Vec<_>, TableError>>();
     let mut ops = ops.map_err(|error| ShardError::Internal.with(error))?;
     let mut queue = write.queue.unwrap_or_default().ops.into_iter();
@@ -145,6 +177,7 @@ struct Preparation<'a> {
     view: &'a dyn Table,
     now: Time,
     entropy: &'a mut dyn FnMut() -> u64,
+    rotation: Option<&'a mut DomainRotation>,
     cluster: &'a Cluster,
     meta: &'a pb::ShardMetaRow,
 }
@@ -302,7 +335,8 @@ impl Preparation<'_> {
         layout: &str,
         chosen: &mut pb::ChosenOp,
     ) -> Result<(), pb::Error> {
-        let mut placement = placement::choose(self.cluster, wanted, self.entropy);
+        let rotation = self.rotation.as_deref_mut();
+        let mut placement = placement::choose_in_turn(self.cluster, wanted, self.entropy, rotation);
         if placement.is_none() && wanted.is_object() {
             // A bucket that has failed is tried again, perhaps through another host.
             placement =
