@@ -42,6 +42,7 @@ impl JournalFile {
         };
         check_private(&self.directory)?;
         let prefix = name_prefix(&self.owner);
+        let mut adopted = None;
         for entry in entries {
             let entry = entry?;
             let has_prefix = entry.file_name().as_encoded_bytes().starts_with(prefix.as_bytes());
@@ -51,11 +52,15 @@ impl JournalFile {
             let path = entry.path();
             let Some(file) = lock_abandoned(&path)? else { continue };
             let Some(contents) = self.inspect(&path, &file)? else { continue };
+            if adopted.is_some() {
+                tracing::warn!(journal = %path.display(), "a second journal is left for the next process");
+                continue;
+            }
             self.path = path;
             self.file = Some(file);
-            return Ok(Some(contents));
+            adopted = Some(contents);
         }
-        Ok(None)
+        Ok(adopted)
     }
 
     /// Returns the contents of an abandoned file if they should be replayed. Removes a file that has nothing to
