@@ -24,6 +24,8 @@ const PAGES_MAX: usize = 17;
 pub(crate) async fn run(context: &JanitorContext) {
     // The map is a few seconds old, so a shard that had work in the last round is visited in any case.
     let mut busy = BTreeSet::new();
+    // The shards whose last visit has failed. Each is logged once, until its contents move again.
+    let mut stuck = BTreeSet::new();
     loop {
         let has_work = |map: &pb::ClusterMapReply| !busy.is_empty() || reported(map).next().is_some();
         context.until(|map| context.is_chosen(map) && has_work(map)).await;
@@ -35,9 +37,14 @@ pub(crate) async fn run(context: &JanitorContext) {
         while let Some((shard, moved)) = visits.next().await {
             match moved {
                 Ok(0) => {}
-                Ok(_) => _ = busy.insert(shard),
+                Ok(_) => {
+                    busy.insert(shard);
+                    stuck.remove(&shard);
+                }
                 Err(error) => {
-                    tracing::debug!(%shard, %error, "waiting contents not moved to blocks yet");
+                    if stuck.insert(shard) {
+                        tracing::warn!(%shard, %error, "cannot move the contents of small files from the metadata to blocks");
+                    }
                     has_failed = true;
                 }
             }
@@ -60,6 +67,10 @@ pub(crate) async fn move_shard(context: &JanitorContext, shard: ShardId) -> Resu
     let mut failure = None;
     for _ in 0..PAGES_MAX {
         let _no_cut = context.backups.restripes.read().await;
+        // The lock only excludes this janitor's backups, and another janitor may have been chosen meanwhile.
+        if !context.works() {
+            break;
+        }
         let page = context.upkeep.waiting_files(shard, after).await?;
         after = page.files.last().map_or(after, |last| InodeId(last.file));
         for result in context.upkeep.move_to_blocks(page.files).await? {

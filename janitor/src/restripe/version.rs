@@ -70,7 +70,10 @@ pub(super) async fn rewrite(
     let mut has = context.upkeep.redundancy_of(file).await?;
     // Inline bytes count as safer than any blocks, but waiting contents only need their planned layout.
     if has.parity == Some(u32::MAX) && context.map.get().level >= LEVEL_0_6_0 {
-        waiting::move_shard(context, file.shard()).await?;
+        // If the disks cannot provide a planned layout any more, a restripe is the way to replace it.
+        if let Err(error) = waiting::move_shard(context, file.shard()).await {
+            tracing::debug!(%file, %error, "cannot move waiting contents before a restripe");
+        }
         has = context.upkeep.redundancy_of(file).await?;
     }
     let restripe = RestripeProposal { size, has, to: directory.policies() };
