@@ -1,11 +1,13 @@
 //! Internal calls for the other EggsFS crates. These calls change with those crates, and are not a stable
 //! API.
 
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
 pub use eggs_client_core::reply_times::ReplyTimes;
 use eggs_proto::{Date, InodeId};
 
 use crate::Client;
-pub use crate::connection::holding::journal::JournalOptions;
 
 /// A wrapper that exposes the internal calls of a client. Each module adds its own methods.
 #[derive(Debug, Clone, Copy)]
@@ -26,6 +28,20 @@ pub struct Exposure {
 pub struct MoveWithin {
     pub(crate) client: Client,
     pub(crate) quotas: Vec<InodeId>,
+}
+
+/// Where a mount keeps its journal, and what identifies the mount.
+#[derive(Debug, Clone)]
+pub struct JournalOptions<'a> {
+    pub directory: PathBuf,
+    pub mountpoint: &'a Path,
+    /// The directory of the cluster that is mounted.
+    pub path: &'a [u8],
+    /// How long to wait for the disk while an earlier journal is read.
+    pub read_timeout: Duration,
+    /// Calls its argument, which wakes the tasks that were waiting for the journal. It may then run these tasks
+    /// on the journal's thread, which saves a thread switch.
+    pub wake: fn(&dyn Fn()),
 }
 
 impl Internal<'_> {

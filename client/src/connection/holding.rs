@@ -1,7 +1,7 @@
 //! The I/O driver for [`Holds`] (write delegations). Requests to shards pass through it, and one background
 //! task runs its jobs.
 
-pub(crate) mod journal;
+mod journal;
 mod journal_file;
 
 use std::pin::pin;

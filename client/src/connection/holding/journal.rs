@@ -2,7 +2,6 @@
 //! hanging disk blocks no other thread.
 
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::Duration;
@@ -21,27 +20,13 @@ use super::HoldsDriver;
 use super::journal_file::JournalFile;
 use crate::connection::lease::boot_time;
 use crate::error::{ClientError, Result};
-use crate::internal::Internal;
+use crate::internal::{Internal, JournalOptions};
 
 /// The disk counts as failing once a record has waited this long. Queued changes are not sent meanwhile, so
 /// this must be well below the lifetime of their lease.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait before the file is written again after an error.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
-
-/// Where a mount keeps its journal, and what identifies the mount.
-#[derive(Debug, Clone)]
-pub struct JournalOptions<'a> {
-    pub directory: PathBuf,
-    pub mountpoint: &'a Path,
-    /// The directory of the cluster that is mounted.
-    pub path: &'a [u8],
-    /// How long to wait for the disk while an earlier journal is read.
-    pub read_timeout: Duration,
-    /// Calls its argument, which wakes the tasks that were waiting for the journal. It may then run these tasks
-    /// on the journal's thread, which saves a thread switch.
-    pub wake: fn(&dyn Fn()),
-}
 
 impl Internal<'_> {
     /// Records the changes that are acknowledged before they are durable in a local journal, and starts to
