@@ -217,6 +217,8 @@ pub(crate) struct ClientCounters {
     requests: [RequestCounters; KINDS.len()],
     pub block_bytes_read: MetricCounter,
     pub block_bytes_written: MetricCounter,
+    /// The contents that were sent to shards, from where the janitor moves them to blocks.
+    pub waiting_bytes_written: MetricCounter,
     pub hedges: MetricCounter,
     pub reconstructions: MetricCounter,
     pub cache_hits: MetricCounter,
@@ -285,7 +287,7 @@ impl ClientCounters {
             block_requests: sum(&blocks, count),
             block_us: sum(&blocks, |of| of.time_us.get()),
             bytes_read: self.block_bytes_read.get(),
-            bytes_written: self.block_bytes_written.get(),
+            bytes_written: self.block_bytes_written.get() + self.waiting_bytes_written.get(),
             errors: sum(&metadata, |of| of.errors.get()) + sum(&blocks, |of| of.errors.get()),
             cache: Some(pb::CacheTraffic {
                 hits: self.cache_hits.get(),
