@@ -245,7 +245,7 @@ bugs! {
     /// A delegation holder sends a late rename without its precondition.
     LateRenameWins = "late-rename-wins", caught by Holds, seed 2 of Holds;
     /// A delegation holder answers from memory without checking whether the delegation has expired.
-    HoldsForEver = "holds-for-ever", caught by Holds, seed 2 of Holds;
+    HoldsForEver = "holds-for-ever", caught by Holds, seed 3 of Holds;
     /// A delegation holder acknowledges a sync before its queue is durable.
     SyncSkipsQueue = "sync-skips-queue", caught by Holds, seed 2 of Holds;
     /// A delegation holder acknowledges a change before the change is in its journal.
@@ -295,7 +295,7 @@ bugs! {
     ProofBeforePut = "proof-before-put", caught by Tiers, seed 1 of Tiers;
     /// The pending file of a repair also lists the span's bucket copy, which is then erased if the repair is
     /// abandoned.
-    RepairTakesCopy = "repair-takes-copy", caught by Tiers, seed 3 of Tiers;
+    RepairTakesCopy = "repair-takes-copy", caught by Tiers, seed 1 of Tiers;
     /// A dropped bucket copy is not listed for erasure.
     DropForgetsCopy = "drop-forgets-copy", caught by Tiers, seed 1 of Tiers;
     /// The blocks that a span had on disks before it spilled to the bucket are not listed for erasure.
