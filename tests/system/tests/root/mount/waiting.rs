@@ -147,7 +147,8 @@ fn closed_files_survive_power_cuts_and_restores_under_load() {
         up = Up::start(&data);
         let ctl = up.ctl().in_folder(folder.path());
         until_moved(&ctl, &format!("/{round}/{}", promised - 1));
-        ctl.ok(&format!("get -r /{round} got{round}"));
+        // `get` warns about the file that was open when the mount was killed.
+        let _ = ctl.run(["get", "-r", &format!("/{round}"), &format!("got{round}")]).code(0);
         for number in 0..promised {
             let found = fs::read(folder.path().join(format!("got{round}/{number}"))).unwrap();
             assert!(found == contents(number), "file {number} of {promised} after {disaster:?}");
