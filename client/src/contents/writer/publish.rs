@@ -321,8 +321,9 @@ impl FileWriter {
             let may_be_put = self.may_be_put;
             let result = self.send_put(pb::PutSmall { moves_to: Some(layout), ..op }).await?;
             if !matches!(&result.result, Some(write_result::Result::Error(error)) if is_declined(error)) {
+                let published = self.finish_put(result, sum, expected, may_be_put).await?;
                 self.directory.client.shared.counters.waiting_bytes_written.add(sum.length);
-                return self.finish_put(result, sum, expected, may_be_put).await.map(Some);
+                return Ok(Some(published));
             }
             let shared = &self.directory.client.shared;
             *shared.waiting_paused_until.lock() = shared.elapsed() + waiting::PAUSE;
