@@ -24,7 +24,7 @@ const PAGES_MAX: usize = 17;
 pub(crate) async fn run(context: &JanitorContext) {
     // The map is a few seconds old, so a shard that had work in the last round is visited in any case.
     let mut busy = BTreeSet::new();
-    // The shards whose last visit has failed. Each is logged once, until its contents move again.
+    // The shards whose last visit has failed. Each is logged once, until a visit succeeds.
     let mut stuck = BTreeSet::new();
     loop {
         let has_work = |map: &pb::ClusterMapReply| !busy.is_empty() || reported(map).next().is_some();
@@ -36,10 +36,11 @@ pub(crate) async fn run(context: &JanitorContext) {
         let mut has_failed = false;
         while let Some((shard, moved)) = visits.next().await {
             match moved {
-                Ok(0) => {}
-                Ok(_) => {
-                    busy.insert(shard);
+                Ok(bytes) => {
                     stuck.remove(&shard);
+                    if bytes > 0 {
+                        busy.insert(shard);
+                    }
                 }
                 Err(error) => {
                     if stuck.insert(shard) {
