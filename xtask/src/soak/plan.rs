@@ -28,7 +28,7 @@ const SEEDS: [(&str, &str); 17] = [
     ("drives", "1..20"),
     ("versions", "5..25"),
     ("wide", "5..13"),
-    // With these seeds, the contents of small files wait in the metadata.
+    // From seed 1001 on, clients store small files in the shards, and a janitor moves them to blocks.
     ("loans", "1001..1012"),
     ("backups", "1001..1012"),
     ("offsite", "1001..1006"),

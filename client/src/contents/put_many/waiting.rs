@@ -1,4 +1,5 @@
-//! Moves the contents of files that wait in the metadata to blocks, in batches like those of `put_many`.
+//! Writes blocks for small files whose contents are still stored in their shard's rows (ADR 0093). The janitor
+//! calls this. It reuses the batched block writes of `put_many`.
 
 use eggs_client_core::waiting;
 use eggs_proto::pb::write_op;
