@@ -16,7 +16,7 @@ mod limits;
 mod links;
 mod manual;
 mod monitoring;
-mod mount;
+pub mod mount;
 mod mounts;
 mod partition;
 mod pid_namespace;

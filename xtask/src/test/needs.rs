@@ -65,6 +65,7 @@ pub const OF_SUITE: &[Need] = &[
             "^upgrade::",
             "^root::(drives|full_disk|heavy_crash|limits)::",
             "^root::mount::(cache::frozen_|outages::(dead_)?cache_disk|suites::|waiting::closed_)",
+            "^root::mount::journal::(power_cut|.*disk_hangs)",
             "^hosts::doctor::doctor_reports_real_faults",
             "^hosts::exactly_once::.*disk_is_full",
             "^hosts::sharing::all_janitors_move",

@@ -11,7 +11,7 @@ mod following;
 mod guarded;
 mod holds;
 mod in_use;
-mod journal;
+pub mod journal;
 mod kept;
 mod kills;
 mod large;

@@ -11,6 +11,7 @@ use eggs_tests::{
 };
 
 use super::{Upgrade, an_earlier_version_is_refused, create_closed, formats, from_0_4_0, with_release};
+use crate::root::mount::journal::kill_mounts_under_load;
 
 /// Fills a new directory with features that the load does not use. Since 0.5.0, a version stays at its key
 /// when its file is moved.
@@ -115,4 +116,17 @@ fn contents_that_wait_in_the_metadata_are_read_by_0_5_0() {
     let old_ctl = daemons.ctl().with_programs(old_programs("0.5.0"));
     assert!(old_ctl.ok("cat /f").stdout == contents);
     old_ctl.ok("verify /f");
+}
+
+#[test]
+fn journal_of_a_new_mount_is_replayed_in_a_cluster_of_0_5_0() {
+    let folder = scratch();
+    let data = folder.path().join("data");
+    let old = eggs_tests::measured_program(&old_programs("0.5.0").join("eggsctl"));
+    let up = Up::ready(Process::spawn("up", &mut Up::command_of(old, &data, &[])), &data);
+    runtime().block_on(async { until_level(&up.client().await, LEVEL_0_5_0).await });
+    up.ctl().ok("mkdir /d");
+    kill_mounts_under_load(&up, folder.path());
+    up.ctl().with_programs(old_programs("0.5.0")).ok("verify -r /d");
+    up.stop();
 }

@@ -4,16 +4,20 @@
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::os::fd::IntoRawFd as _;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use eggs_tests::{MountedDirectory, TOO_LONG, Up, bytes, runtime, scratch, until, until_upgraded};
+use eggs_tests::{
+    MountedDirectory, SlowDisk, TOO_LONG, Up, bytes, rounds, runtime, scratch, until, until_upgraded,
+};
 use rustix::mount::{MountFlags, UnmountFlags};
 use rustix::process::Signal;
 
 use super::names;
+use super::outages::Frozen;
 
 const FSYNC: &str = "--durable=fsync";
 const WRITERS: usize = 3;
@@ -110,9 +114,15 @@ fn write_files(directory: &Path, finished: &AtomicUsize) -> io::Result<()> {
 fn every_acknowledged_change_survives_kills_under_load_exactly_once() {
     let folder = scratch();
     let up = start_cluster(folder.path());
-    let rounds = std::env::var("EGGS_TEST_ROUNDS").map_or(2, |rounds| rounds.parse().unwrap());
-    let mut mounted = mount(&up, folder.path(), &[FSYNC]);
-    for round in 0..rounds {
+    kill_mounts_under_load(&up, folder.path());
+    up.stop();
+}
+
+/// Kills a mount repeatedly while it writes below `/d`, and checks that its successors apply every acknowledged
+/// change exactly once.
+pub fn kill_mounts_under_load(up: &Up, folder: &Path) {
+    let mut mounted = mount(up, folder, &[FSYNC]);
+    for round in 0..rounds(2) {
         let top = mounted.path().join(format!("d/{round}"));
         fs::create_dir(&top).unwrap();
         let finished = [const { AtomicUsize::new(0) }; WRITERS];
@@ -128,9 +138,9 @@ fn every_acknowledged_change_survives_kills_under_load_exactly_once() {
         drop(mounted);
         if round % 2 == 1 {
             // A mount replays its journal in the background, so this kill usually interrupts the replay.
-            mount(&up, folder.path(), &[FSYNC]).process().kill();
+            mount(up, folder, &[FSYNC]).process().kill();
         }
-        mounted = mount(&up, folder.path(), &[FSYNC]);
+        mounted = mount(up, folder, &[FSYNC]);
         sync(mounted.path());
         for (writer, finished) in finished.iter().enumerate() {
             let directory = top.join(writer.to_string());
@@ -147,7 +157,53 @@ fn every_acknowledged_change_survives_kills_under_load_exactly_once() {
         }
     }
     mounted.stop();
-    assert_eq!(names(&journal_directory(folder.path())), [""; 0]);
+    assert_eq!(names(&journal_directory(folder)), [""; 0]);
+    up.ctl().ok("fsck");
+}
+
+#[test]
+fn power_cut_under_load_keeps_all_synced_changes_and_a_prefix_of_the_others() {
+    let folder = scratch();
+    let host = folder.path().join("host");
+    let disk = SlowDisk::mount(&host, 4 << 30);
+    let mut up = start_cluster(&host);
+    for round in 0..rounds(1) {
+        let mut mounted = mount(&up, &host, &[FSYNC]);
+        let top = mounted.path().join(format!("d/{round}"));
+        fs::create_dir(&top).unwrap();
+        let directory = top.join("files");
+        let finished = AtomicUsize::new(0);
+        let wait_for_more_files = || {
+            let wanted = finished.load(Ordering::SeqCst) + 20;
+            until("more files", TOO_LONG, || (finished.load(Ordering::SeqCst) >= wanted).then_some(()));
+        };
+        let synced = thread::scope(|scope| {
+            scope.spawn(|| write_files(&directory, &finished));
+            wait_for_more_files();
+            save(&top.join("removed"), b"old").unwrap();
+            // The journal reaches the disk now, so the power cut leaves a journal that is out of date.
+            rustix::fs::syncfs(File::open(&host).unwrap()).unwrap();
+            fs::remove_file(top.join("removed")).unwrap();
+            wait_for_more_files();
+            let synced = finished.load(Ordering::SeqCst);
+            sync(&directory);
+            wait_for_more_files();
+            up.kill();
+            mounted.process().kill();
+            synced
+        });
+        drop(mounted);
+        disk.cut_power();
+
+        up = Up::start(&host.join("data"));
+        let mounted = mount(&up, &host, &[FSYNC]);
+        sync(mounted.path());
+        assert_eq!(names(&top), ["files"]);
+        let count = names(&directory).iter().filter(|name| *name != "draft").count();
+        assert!(count >= synced, "{count} of {synced} synced files");
+        (0..count).for_each(|n| assert!(fs::read(directory.join(n.to_string())).unwrap() == contents(n)));
+        mounted.stop();
+    }
     up.ctl().ok("fsck");
     up.stop();
 }
@@ -226,6 +282,26 @@ fn changes_wait_for_the_cluster_if_the_journals_disk_is_full() {
     rustix::mount::unmount(&disk, UnmountFlags::DETACH).unwrap();
     saved.unwrap();
     (0..count).for_each(|n| assert!(up.ctl().ok(&format!("cat /d/{n}")).stdout == contents(n), "{n}"));
+    up.stop();
+}
+
+#[test]
+fn changes_wait_for_the_cluster_if_the_journals_disk_hangs() {
+    let folder = scratch();
+    let up = start_cluster(folder.path());
+    let disk = journal_directory(folder.path());
+    let _disk = SlowDisk::mount(&disk, 64 << 20);
+    fs::set_permissions(&disk, fs::Permissions::from_mode(0o700)).unwrap();
+    let mounted = mount(&up, folder.path(), &[FSYNC]);
+    let file = |n: usize| mounted.path().join(format!("d/{n}"));
+    (0..10).for_each(|n| save(&file(n), &contents(n)).unwrap());
+    let frozen = Frozen::new(&disk);
+    for n in 10..20 {
+        save(&file(n), &contents(n)).unwrap();
+    }
+    (0..20).for_each(|n| assert!(up.ctl().ok(&format!("cat /d/{n}")).stdout == contents(n), "{n}"));
+    drop(frozen);
+    mounted.stop();
     up.stop();
 }
 
