@@ -110,6 +110,8 @@ impl Known {
         let stores = self.map.stores.iter().filter(|store| store.alive);
         let unchecked: f64 = stores.map(|store| f64::from(store.unchecked)).fold(0.0, |sum, more| sum + more);
         metrics::gauge!("eggs_shuckle_unchecked_replicas").set(unchecked);
+        let waiting_bytes: u64 = self.map.groups.iter().map(|place| place.waiting_bytes).sum();
+        metrics::gauge!("eggs_shuckle_waiting_bytes").set(waiting_bytes as f64);
         let disks = summary.block_service_counts;
         for (state, count) in [
             ("ok", disks.ok),

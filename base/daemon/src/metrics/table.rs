@@ -179,6 +179,8 @@ sections! {
             "Space used by blocks, including those on disks that are down";
         Gauge "eggs_shuckle_blocks" ["class"] "blocks":
             "Stored blocks";
+        Gauge "eggs_shuckle_waiting_bytes" [] "bytes":
+            "Contents of small files that wait in the metadata until the janitor moves them to blocks";
     }
     "Names and files: eggs-shard" {
         Histogram "eggs_shard_request_seconds" ["op", "outcome"] "seconds":

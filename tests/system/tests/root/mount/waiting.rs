@@ -6,7 +6,9 @@ use std::os::fd::IntoRawFd as _;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use eggs_tests::{Ctl, Daemons, MountedDirectory, SlowDisk, TOO_LONG, Up, bytes, rounds, scratch, until};
+use eggs_tests::{
+    Ctl, Daemons, MountedDirectory, SlowDisk, TOO_LONG, Up, bytes, metric, rounds, scratch, until,
+};
 use serde_json::Value;
 
 const LONGEST: usize = 128 << 10;
@@ -71,6 +73,8 @@ fn limited_contents_wait_without_a_janitor_and_then_get_their_writers_layout() {
     }
     assert!(is_waiting(&ctl, "/many-200"));
     assert!(!is_waiting(&ctl, &format!("/many-{}", FILES_MAX - 1)), "the limit is not enforced");
+    let reported = || metric(daemons.shuckle(), "eggs_shuckle_waiting_bytes", "");
+    until("the metric counts the waiting contents", TOO_LONG, || (reported() > 30e6).then_some(()));
     mount.stop();
     daemons.kill("shard");
     daemons.launch("shard");
