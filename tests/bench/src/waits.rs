@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use eggs_tests::{Network, Process, TOO_LONG, measured_program, reserve_port};
+use eggs_tests::{Network, Process, TOO_LONG, measured_program, reserve_port, until};
 use rand::SeedableRng as _;
 use rand::seq::SliceRandom as _;
 use rand_chacha::ChaCha8Rng;
@@ -88,6 +88,7 @@ impl Stage<'_> {
     fn measure(&self, report: &mut Report, secret: &Path) -> Result<()> {
         log_in(self.setup, self.cluster)?;
         let mut mount = Place::mount(self.setup, self.cluster, "", "close")?;
+        self.write_files_to_read(&mut mount)?;
         for (name, is_exclusive) in [("create", false), ("exclusive", true)] {
             mount.within(name, |directory| self.create(report, name, directory, is_exclusive))?;
         }
@@ -155,8 +156,7 @@ impl Stage<'_> {
         Ok(())
     }
 
-    /// Reports the costs of cold reads.
-    fn read(&self, report: &mut Report, mount: &mut Place) -> Result<()> {
+    fn write_files_to_read(&self, mount: &mut Place) -> Result<()> {
         for &(label, size) in READ_SIZES {
             mount.within(label, |directory| {
                 std::fs::create_dir(directory)?;
@@ -166,6 +166,15 @@ impl Stage<'_> {
                 Ok(())
             })?;
         }
+        Ok(())
+    }
+
+    /// Reports the costs of cold reads.
+    fn read(&self, report: &mut Report, mount: &mut Place) -> Result<()> {
+        // Contents that still wait in the metadata arrive with the listing, and would seem to cost nothing.
+        until("all contents are in blocks", TOO_LONG, || {
+            (sum(&self.metrics().ok()?, "eggs_shuckle_waiting_bytes").unwrap_or(0.0) == 0.0).then_some(())
+        });
         let costs = self.read_cold(mount)?;
         let _cable = SlowCable::connect(self.network, WAIT / 2)?;
         self.network.on_host(0, || open_windows(self.network.client_address()))?;
@@ -223,11 +232,16 @@ impl Stage<'_> {
         })
     }
 
-    /// Returns the requests that shards and disks have served so far, and the bytes that their host has
-    /// received. The metrics are fetched on that host, so that fetching them adds no bytes.
-    fn totals(&self) -> Result<(f64, f64)> {
+    /// Fetches the cluster's metrics on its own host, so that the request adds no bytes to the link.
+    fn metrics(&self) -> Result<String> {
         let address = self.cluster.address()?.parse()?;
-        let page = self.network.on_host(0, || eggs_tests::get(address, "/metrics")).body;
+        Ok(self.network.on_host(0, || eggs_tests::get(address, "/metrics")).body)
+    }
+
+    /// Returns the requests that shards and disks have served so far, and the bytes that their host has
+    /// received.
+    fn totals(&self) -> Result<(f64, f64)> {
+        let page = self.metrics()?;
         let of_shards =
             sum(&page, "eggs_shard_request_seconds_count").context("no count of shard requests")?;
         // These metrics appear with their first request. Backups of metadata are not a client's requests.
