@@ -16,6 +16,7 @@ use eggs_client::{Census, ClientError, Directory, Entry, Span};
 use eggs_janitor_core::Share;
 use eggs_janitor_core::glance::Agenda;
 use eggs_janitor_core::tiers::{RoundPacer, Step, full_classes, leaves_disks, next_step};
+use eggs_proto::policy::DEFAULT_INLINE_BYTES;
 use eggs_proto::text::count;
 use eggs_proto::{InodeId, ShardId, Time, flags, pb};
 use futures_util::stream::{self, StreamExt};
@@ -34,6 +35,15 @@ const SPANS_IN_FLIGHT: usize = 4;
 /// A file with shared ranges is examined again after this many intervals, because its source files may lose
 /// their names. The same applies to a file that must stay on the disks because something else needs it there.
 const PIECES_INTERVALS: u32 = 10;
+/// An inline file that is older than this is taken to be inline for good.
+const WAITING_TIME_MAX: Duration = Duration::from_hours(1);
+
+/// Returns whether a file's contents may still be waiting in the metadata (SH-35). Moving them to blocks
+/// changes no name, so the next partial scan would not list the file again.
+fn may_be_waiting(spans: &[Span], size: u64, age: Duration) -> bool {
+    let is_inline = !spans.is_empty() && spans.iter().all(|span| !span.inline.is_empty());
+    is_inline && size > DEFAULT_INLINE_BYTES.into() && age < WAITING_TIME_MAX
+}
 
 /// The state of a tree after the last round.
 struct TieredTree {
@@ -234,6 +244,9 @@ impl TieringRound<'_> {
             let mut tiers = pb::Tiers::of(policies.policies());
             if self.is_spared(next, (directory, entry), &spans, age, &tiers).await? {
                 tiers.local_ns = None;
+            }
+            if may_be_waiting(&spans, found.size, age) {
+                self.leave_unfinished(entry, self.context.settings.tier_interval);
             }
             let moves =
                 spans.into_iter().map(|span| self.span(next, span, age, tiers, policies)).collect::<Vec<_>>();
