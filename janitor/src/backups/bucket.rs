@@ -131,7 +131,12 @@ async fn round(
     }
     writer.follow(context).await?;
     if may_be_long && !writer.has_contents(asked_at(&map)) {
-        // Ignore failures in this preliminary copy. The second copy, after the snapshot, reports them.
+        // Ignore failures in these preliminary copies. The last copy, after the snapshot, reports them. Files
+        // that have moved to blocks since the last backup get the daily budget first, because no restore point
+        // can be made without them.
+        if !before.is_unset() {
+            let _ = copy(context, writer, before, before).await?;
+        }
         let _ = copy(context, writer, before, context.now()).await?;
     }
     let _no_restripes = context.backups.restripes.write().await;
