@@ -360,6 +360,7 @@ impl JanitorContext {
             stuck: self.headway.lock().wants_relief(self.now()),
             bytes_moved: self.bytes_moved.load(Ordering::Relaxed),
             upkeep: Some(self.maintenance_report()),
+            divides_finely: true,
         })
     }
 }

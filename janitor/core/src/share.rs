@@ -7,15 +7,30 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use eggs_proto::limits::LEVEL_0_6_0;
+use eggs_proto::policy::DEFAULT_SPAN_BYTES;
 use eggs_proto::{InodeId, ShardId, Time, pb};
 
 use crate::SpanKey;
 
-/// Maximum number of janitors that divide the files of one shard. Each of them lists all of the shard's
-/// files, so this bounds the load on a shard.
-const JANITORS_PER_SHARD_MAX: u32 = 8;
-/// A file with more blocks than this on a disk is divided by span, so that a few huge files keep all its
-/// janitors busy.
+/// How finely files are divided. Janitors that disagree about this would leave some spans to nobody.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Division {
+    /// Maximum number of janitors that divide the files of one shard. Each of them lists all of the shard's
+    /// files, so this bounds the load on a shard.
+    janitors_per_shard_max: u32,
+    /// A larger file is divided by span.
+    whole_file_bytes_max: u64,
+}
+
+impl Division {
+    /// The division that janitors of all releases know.
+    const COARSE: Division = Division { janitors_per_shard_max: 8, whole_file_bytes_max: u64::MAX };
+    const FINE: Division =
+        Division { janitors_per_shard_max: 16, whole_file_bytes_max: DEFAULT_SPAN_BYTES as u64 };
+}
+
+/// A file with more blocks than this on a disk is divided by span, whatever its size.
 const LONG_FILE_BLOCKS: u32 = 16;
 /// A janitor is stuck when all of its repairs have failed for this long. Restarting a host takes less time.
 pub const STUCK_AFTER: Duration = Duration::from_secs(30);
@@ -37,15 +52,21 @@ const HANDED_OVER_MAX: usize = 64;
 pub struct Share {
     index: u32,
     count: u32,
+    division: Division,
 }
 
 impl Share {
-    pub const NONE: Share = Share { index: 0, count: 0 };
-    pub const ALL: Share = Share { index: 0, count: 1 };
+    pub const NONE: Share = Share { index: 0, count: 0, division: Division::COARSE };
+    pub const ALL: Share = Share { index: 0, count: 1, division: Division::COARSE };
 
     /// Returns share `index` of `count`, or the empty share if `index` is out of range.
     pub fn new(index: u32, count: u32) -> Share {
-        if index < count { Share { index, count } } else { Share::NONE }
+        if index < count { Share { index, count, division: Division::COARSE } } else { Share::NONE }
+    }
+
+    /// Returns the same share under the finer division, which makes no difference to a single janitor.
+    fn finer(self) -> Share {
+        if self.count > 1 { Share { division: Division::FINE, ..self } } else { self }
     }
 
     /// Returns the share of files that the registry has assigned to the janitor with this `boot` id.
@@ -56,9 +77,11 @@ impl Share {
             return Share::ALL;
         }
         let member = janitor.members.iter().find(|member| member.boot == boot);
-        member
-            .and_then(|member| member.share)
-            .map_or(Share::NONE, |share| Share::new(share.index, share.count))
+        let Some(assigned) = member.and_then(|member| member.share) else { return Share::NONE };
+        let share = Share::new(assigned.index, assigned.count);
+        // Below level 6, only some replicas of a shard may list the sizes of its files.
+        let is_fine = map.level >= LEVEL_0_6_0 && janitor.members.iter().all(|member| member.divides_finely);
+        if is_fine { share.finer() } else { share }
     }
 
     /// Returns the share of collection, tiering, totals and exports that is assigned to the janitor with this
@@ -95,7 +118,7 @@ impl Share {
 
     /// The number of janitors that list each shard.
     pub fn per_shard(self) -> u32 {
-        self.count.min(JANITORS_PER_SHARD_MAX)
+        self.count.min(self.division.janitors_per_shard_max)
     }
 
     /// Returns whether this is the first janitor's share. That janitor also determines whether a disk is
@@ -120,12 +143,17 @@ impl Share {
     /// Whether this share has any of the spans that a listed file has on a disk.
     pub fn has_some_of(self, file: &pb::ServiceFile) -> bool {
         let id = InodeId(file.file);
-        if file.blocks > LONG_FILE_BLOCKS { self.meets(id.shard()) } else { self.has(id) }
+        if self.divides_by_span(file) { self.meets(id.shard()) } else { self.has(id) }
     }
 
     /// Whether this share has the span at `offset` of a file that is listed for a disk.
     pub fn has_span(self, file: &pb::ServiceFile, offset: u64) -> bool {
-        self.has_at(InodeId(file.file), if file.blocks > LONG_FILE_BLOCKS { offset } else { 0 })
+        self.has_at(InodeId(file.file), if self.divides_by_span(file) { offset } else { 0 })
+    }
+
+    /// Large files are divided by span, so that a few of them keep all janitors busy.
+    fn divides_by_span(self, file: &pb::ServiceFile) -> bool {
+        file.blocks > LONG_FILE_BLOCKS || file.size > self.division.whole_file_bytes_max
     }
 
     /// This janitor's part of an amount that is meant for all of them, rounded up.
@@ -149,7 +177,7 @@ impl Share {
 }
 
 impl From<Share> for pb::JanitorShare {
-    fn from(Share { index, count }: Share) -> pb::JanitorShare {
+    fn from(Share { index, count, .. }: Share) -> pb::JanitorShare {
         pb::JanitorShare { index, count }
     }
 }

@@ -36,17 +36,41 @@ fn assert_even(count: u32, has: impl Fn(Share, u64) -> bool) {
 
 #[test]
 fn one_directory_and_one_long_file_are_divided_evenly() {
-    for count in 1..=JANITORS_PER_SHARD_MAX {
+    for count in 1..=Division::COARSE.janitors_per_shard_max {
         assert_even(count, |share, counter| share.has_span(&listed(7, counter, 1), 0));
         assert_even(count, |share, span| share.has_span(&listed(7, 1, 1000), span << 26));
     }
 }
 
 #[test]
+fn finer_division_spreads_a_file_with_few_blocks_on_the_disk_over_twelve_janitors() {
+    let file = pb::ServiceFile { size: 1 << 30, ..listed(7, 1, 1) };
+    assert_even(12, |share, span| share.finer().has_span(&file, span << 26));
+}
+
+#[test]
+fn finer_division_needs_level_6_and_the_support_of_all_janitors() {
+    let is_fine = |level, supports: [bool; 2]| {
+        let member = |(index, divides_finely): (u32, bool)| pb::JanitorMember {
+            boot: index.into(),
+            share: Some(pb::JanitorShare { index, count: 2 }),
+            divides_finely,
+            ..Default::default()
+        };
+        let members = (0..).zip(supports).map(member).collect();
+        let janitor = Some(pb::JanitorInfo { members, ..Default::default() });
+        Share::of(&pb::ClusterMapReply { level, janitor, ..Default::default() }, 0).division == Division::FINE
+    };
+    assert!(is_fine(LEVEL_0_6_0, [true, true]));
+    assert!(!is_fine(LEVEL_0_6_0, [true, false]));
+    assert!(!is_fine(LEVEL_0_6_0 - 1, [true, true]));
+}
+
+#[test]
 fn many_janitors_also_divide_the_shards() {
     assert_even(40, |share, counter| share.has(InodeId(listed(counter as u8, counter, 1).file)));
     let listings: usize = shares(40).map(|share| share.shards().count()).sum();
-    assert_eq!(listings, 256 * JANITORS_PER_SHARD_MAX as usize);
+    assert_eq!(listings, 256 * Division::COARSE.janitors_per_shard_max as usize);
 }
 
 #[test]
@@ -112,9 +136,13 @@ fn spans_that_always_fail_do_not_keep_reassigning_work_between_janitors() {
 proptest! {
     /// JA-10.
     #[test]
-    fn every_span_is_assigned_to_exactly_one_janitor(count in 1u32..300, shard: u8, counter: u32, blocks in 0u32..40, offset: u64) {
-        let file = listed(shard, u64::from(counter), blocks);
-        let owners: Vec<Share> = shares(count).filter(|share| share.has_span(&file, offset)).collect();
+    fn every_span_is_assigned_to_exactly_one_janitor(
+        count in 1u32..300, is_fine: bool, shard: u8, counter: u32, blocks in 0u32..40, size in 0u64..1 << 27,
+        offset: u64,
+    ) {
+        let file = pb::ServiceFile { size, ..listed(shard, u64::from(counter), blocks) };
+        let shares = shares(count).map(|share| if is_fine { share.finer() } else { share });
+        let owners: Vec<Share> = shares.filter(|share| share.has_span(&file, offset)).collect();
         prop_assert_eq!(owners.len(), 1);
         prop_assert!(owners[0].has_some_of(&file) && owners[0].meets(ShardId(shard)));
     }

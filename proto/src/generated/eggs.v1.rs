@@ -2100,6 +2100,9 @@ pub struct ServiceFile {
     /// The file has no writer any more and no name, so its blocks are garbage.
     #[prost(bool, tag = "5")]
     pub expired: bool,
+    /// Level 6: the size of the file, if it is published.
+    #[prost(uint64, tag = "740")]
+    pub size: u64,
 }
 /// Lists blocks that are no longer needed, with the certificates that permit erasing them.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7941,6 +7944,10 @@ pub struct RegisterJanitor {
     pub totals: ::core::option::Option<TotalsProgress>,
     #[prost(message, optional, tag = "430")]
     pub limits: ::core::option::Option<LimitsReport>,
+    /// The janitor supports the finer division of files that 0.6.0 introduced. Janitors use that division only
+    /// if all of them support it.
+    #[prost(bool, tag = "740")]
+    pub divides_finely: bool,
 }
 /// Reports that every change up to `current_to`, in the shards of this maintenance share, has been propagated
 /// to the totals of the root.
@@ -7985,6 +7992,8 @@ pub struct JanitorMember {
     pub stuck: bool,
     #[prost(uint64, tag = "6")]
     pub bytes_moved: u64,
+    #[prost(bool, tag = "740")]
+    pub divides_finely: bool,
     /// The janitor's share of collection, tiering, totals and exports. If no member has a share, the chosen
     /// janitor does all of this work.
     #[prost(message, optional, tag = "360")]
@@ -8438,7 +8447,7 @@ pub struct Activity {
     pub block_requests: u64,
     #[prost(uint64, tag = "10")]
     pub block_us: u64,
-    /// Bytes of blocks read and written, including parity.
+    /// Bytes of blocks read and written, including parity. Contents that wait in the metadata count as written.
     #[prost(uint64, tag = "11")]
     pub bytes_read: u64,
     #[prost(uint64, tag = "12")]

@@ -66,9 +66,11 @@ pub(crate) fn list_service_files(
         }
         let Some(Key::Blocks(_, file)) = Key::parse(key) else { return Err(not_a_key()) };
         let row: pb::BlockCountRow = schema::decode(value.clone())?;
-        let published = view.get(&schema::file_key(file))?.is_some();
-        let listed = pb::ServiceFile { file: file.0, blocks: row.blocks, published, ..Default::default() };
-        reply.files.push(if published { listed } else { unpublished(view, listed)? });
+        let listed = pb::ServiceFile { file: file.0, blocks: row.blocks, ..Default::default() };
+        reply.files.push(match schema::get::<pb::FileRow, _>(view, &schema::file_key(file))? {
+            Some(row) => pb::ServiceFile { published: true, size: row.size, ..listed },
+            None => unpublished(view, listed)?,
+        });
         Ok(true)
     })?;
     let to = match reply.files.last() {

@@ -106,6 +106,7 @@ impl Janitors {
             share: shares.get(&report.boot).copied(),
             stuck: report.stuck,
             bytes_moved: report.bytes_moved,
+            divides_finely: report.divides_finely,
             upkeep_share: upkeep_shares.get(&report.boot).copied(),
             upkeep: report.upkeep.clone(),
         };
