@@ -36,6 +36,7 @@ macro_rules! shard_requests {
                 ListLoans         "list_loans"          Long   READER    loans::list(shard, view, op);
                 GetLoanStates     "get_loan_states"     Long   READER    loans::states(shard, view, op);
                 ListMarked        "list_marked"         Long   DAEMON    pieces::list_marked(view, op);
+                GetSharing        "get_sharing"         Long   READER    loans::sharing(shard, view, op);
                 ListWaiting       "list_waiting"        Long   DAEMON    waiting::list(view, op);
                 // The service keeps the request pending until the reply has something new.
                 AwaitChange       "await_change"        Long   READER    leases::changes(shard, view, op);

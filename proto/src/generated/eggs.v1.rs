@@ -1489,7 +1489,7 @@ pub struct ShardRequest {
     pub share: ::core::option::Option<Share>,
     #[prost(
         oneof = "shard_request::Op",
-        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 80, 81, 82, 90, 91, 92, 12, 13, 14, 83, 740, 15, 16, 17, 18, 25, 180, 181, 182, 280, 320"
+        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 80, 81, 82, 750, 90, 91, 92, 12, 13, 14, 83, 740, 15, 16, 17, 18, 25, 180, 181, 182, 280, 320"
     )]
     pub op: ::core::option::Option<shard_request::Op>,
 }
@@ -1522,6 +1522,8 @@ pub mod shard_request {
         ListLoans(super::ListLoans),
         #[prost(message, tag = "82")]
         GetLoanStates(super::GetLoanStates),
+        #[prost(message, tag = "750")]
+        GetSharing(super::GetSharing),
         #[prost(message, tag = "90")]
         AwaitChange(super::AwaitChange),
         #[prost(message, tag = "91")]
@@ -1576,7 +1578,7 @@ pub struct ShardReply {
     pub tickets: ::prost::alloc::vec::Vec<Ticket>,
     #[prost(
         oneof = "shard_reply::Result",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 80, 81, 82, 83, 740, 90, 91, 92, 12, 13, 14, 15, 16, 17, 18, 25, 180, 181, 182, 280, 320"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 80, 81, 82, 750, 83, 740, 90, 91, 92, 12, 13, 14, 15, 16, 17, 18, 25, 180, 181, 182, 280, 320"
     )]
     pub result: ::core::option::Option<shard_reply::Result>,
 }
@@ -1611,6 +1613,8 @@ pub mod shard_reply {
         ListLoans(super::ListLoansReply),
         #[prost(message, tag = "82")]
         GetLoanStates(super::GetLoanStatesReply),
+        #[prost(message, tag = "750")]
+        GetSharing(super::GetSharingReply),
         #[prost(message, tag = "83")]
         ListMarked(super::ListMarkedReply),
         #[prost(message, tag = "740")]
@@ -2579,6 +2583,36 @@ pub struct GetLoanStatesReply {
     /// The states, in request order.
     #[prost(enumeration = "LoanState", repeated, tag = "1")]
     pub states: ::prost::alloc::vec::Vec<i32>,
+}
+/// Level 6: returns which data published files share with other files.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetSharing {
+    #[prost(fixed64, repeated, tag = "1")]
+    pub files: ::prost::alloc::vec::Vec<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetSharingReply {
+    /// One result for each of the first files of the request, in the same order. The caller must request the rest
+    /// again. The result is empty for a file that does not exist, or that the caller may not read.
+    #[prost(message, repeated, tag = "1")]
+    pub files: ::prost::alloc::vec::Vec<FileSharing>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FileSharing {
+    #[prost(fixed64, tag = "1")]
+    pub file: u64,
+    /// The size of the file's own spans.
+    #[prost(uint64, tag = "2")]
+    pub own_size: u64,
+    /// The number of files that have a loan of this file.
+    #[prost(uint64, tag = "3")]
+    pub borrowers: u64,
+    /// The files of which this file has a loan.
+    #[prost(fixed64, repeated, tag = "4")]
+    pub lenders: ::prost::alloc::vec::Vec<u64>,
+    /// The file was purged, and is only kept for its borrowers.
+    #[prost(bool, tag = "5")]
+    pub nameless: bool,
 }
 /// Lists the borrowers of a file, in id order. Rejected with `NotFound` if the file no longer exists.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -9166,6 +9200,24 @@ pub struct LimitsReport {
     /// The directories whose own policies ask for no parity. Only reported while spans without parity exist.
     #[prost(message, optional, tag = "2")]
     pub without_parity: ::core::option::Option<CountedPaths>,
+    /// Set while space is short, if much of it is used by history or by unfinished uploads.
+    #[prost(message, optional, tag = "750")]
+    pub space_advice: ::core::option::Option<SpaceAdvice>,
+    /// Set if the disks will be full within a week at the current rate of growth.
+    #[prost(uint64, optional, tag = "751")]
+    pub full_in_seconds: ::core::option::Option<u64>,
+}
+/// Human-readable advice on how to free space without deleting current files.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SpaceAdvice {
+    /// What uses the space, and in which directories.
+    #[prost(string, tag = "1")]
+    pub cause: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub advice: ::prost::alloc::string::String,
+    /// The command from the advice.
+    #[prost(string, tag = "3")]
+    pub command: ::prost::alloc::string::String,
 }
 /// Changes the given properties of a user, and keeps the login. The reply is `registered`. Requires level 4.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

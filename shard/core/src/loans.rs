@@ -13,12 +13,13 @@
 //! Ids are never reused and a published file gets no new lenders, so a loan that has ended stays ended.
 //! `ReturnLoans` can therefore safely arrive late or twice.
 
-use eggs_machine::table::{after, prefix_end};
+use eggs_machine::table::{after, prefix_end, scan};
 use eggs_machine::{Table, TableError};
 use eggs_proto::limits::{LENDERS_MAX, LEVEL_LOANS};
 use eggs_proto::{InodeId, ServiceError, ShardError, ShardId, pb};
 
 use crate::context::{ApplyContext, OpError, local, read_meta};
+use crate::pieces;
 use crate::read::{file_row, page_limit};
 use crate::schema::{self, Key, ShardTable};
 
@@ -26,6 +27,11 @@ use crate::schema::{self, Key, ShardTable};
 /// them are deleted. Releasing one may purge a source file that has such references itself. The remaining
 /// references become garbage.
 const ENDED_MAX: usize = 1024;
+/// A reply to `GetSharing` ends once this many files and loans have been read.
+const SHARING_ROWS: usize = 8192;
+/// Maximum number of borrowers that are counted for one file. A file with more is reported with `u64::MAX`, so
+/// its space never seems to be freed.
+const BORROWERS_COUNTED_MAX: u64 = 1 << 17;
 
 impl ApplyContext<'_, '_> {
     /// Records files on other shards as possible sources of shared data (lenders) for an unfinished file.
@@ -162,4 +168,39 @@ pub(crate) fn list(
         more: rows.len() > limit,
         nameless,
     })
+}
+
+pub(crate) fn sharing(
+    shard: ShardId,
+    view: &dyn Table,
+    op: &pb::GetSharing,
+) -> Result<pb::GetSharingReply, OpError> {
+    let mut reply = pb::GetSharingReply::default();
+    let mut rows = 0;
+    for &file in &op.files {
+        if rows >= SHARING_ROWS {
+            break;
+        }
+        rows += 1;
+        let file = local(shard, file)?;
+        let Some(row) = schema::get::<pb::FileRow, _>(view, &schema::file_key(file))? else {
+            reply.files.push(pb::FileSharing::default());
+            continue;
+        };
+        let mut borrowers = 0;
+        let first = schema::id_key(schema::LOAN, file.0);
+        scan(view, &first, &prefix_end(&first), |_, _| {
+            borrowers += 1;
+            Ok(borrowers <= BORROWERS_COUNTED_MAX)
+        })?;
+        rows += borrowers as usize + row.lenders.len();
+        reply.files.push(pb::FileSharing {
+            file: file.0,
+            own_size: pieces::own_sums(&row).0,
+            borrowers: if borrowers > BORROWERS_COUNTED_MAX { u64::MAX } else { borrowers },
+            lenders: row.lenders,
+            nameless: row.nameless,
+        });
+    }
+    Ok(reply)
 }

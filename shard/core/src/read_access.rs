@@ -124,7 +124,12 @@ impl<'a, T: Table + ?Sized + 'a> ReadAccessFilter<'a, '_, T> {
             // No check is needed here: `StatEden` requires the writer's cookie, and `GetPlaces` reveals no
             // more than `Stat`.
             Op::StatEden(_) | Op::GetPlaces(_) => Ok(()),
-            Op::Walk(_) | Op::Stat(_) | Op::OpenMany(_) | Op::GetTotals(_) | Op::ListUntold(_) => Ok(()),
+            Op::Walk(_)
+            | Op::Stat(_)
+            | Op::OpenMany(_)
+            | Op::GetSharing(_)
+            | Op::GetTotals(_)
+            | Op::ListUntold(_) => Ok(()),
             // Refuse by default, so that a new operation is denied until it is listed here.
             _ => self.refuse_if(true),
         }
@@ -147,6 +152,13 @@ impl<'a, T: Table + ?Sized + 'a> ReadAccessFilter<'a, '_, T> {
             }
             (Reply::Stat(stat), _) => self.attributes(&mut stat.attributes)?,
             (Reply::OpenMany(many), _) => many.inodes.iter_mut().for_each(|opened| self.opened(opened)),
+            (Reply::GetSharing(sharing), _) => {
+                for file in sharing.files.iter_mut().filter(|file| file.file != 0) {
+                    if !self.is_own(file.file)? {
+                        *file = pb::FileSharing::default();
+                    }
+                }
+            }
             (Reply::List(list), Op::List(op)) => {
                 self.entries(op.directory, &mut list.entries)?;
                 keep(&mut list.ahead, |listed| self.is_own(listed.directory))?;

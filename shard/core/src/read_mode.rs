@@ -97,6 +97,7 @@ pub fn instant(op: &Op) -> Time {
         | Op::ListLoans(_)
         | Op::GetLoanStates(_)
         | Op::ListMarked(_)
+        | Op::GetSharing(_)
         | Op::ListWaiting(_)
         | Op::ListEden(_)
         | Op::StatEden(_)

@@ -588,11 +588,12 @@ fn reads() -> impl Strategy<Value = Read> {
                 })
             }
         ),
-        (ids(), times(), numbers(), loans(), 0u8..4).prop_map(
+        (ids(), times(), numbers(), loans(), 0u8..5).prop_map(
             |(file, offset, limit, loans, kind)| match kind {
                 0 => Read::GetPieces(pb::GetPieces { file, offset, limit }),
                 1 => Read::ListLoans(pb::ListLoans { lender: file, after_borrower: offset, limit }),
                 2 => Read::ListMarked(pb::ListMarked { after_file: file, limit }),
+                3 => Read::GetSharing(pb::GetSharing { files: vec![file, offset] }),
                 _ => Read::GetLoanStates(pb::GetLoanStates { loans }),
             }
         ),

@@ -273,7 +273,7 @@ impl BackupRunner {
 
     async fn round_of(self: Rc<Self>, id: BlockServiceId) -> bool {
         self.began.set(self.line.calls.port.time());
-        let outcome = self.cut(id).await;
+        let outcome = Box::pin(self.cut(id)).await;
         if let Err(error) = &outcome {
             self.line.common.backups.borrow_mut().count(kind_of(error), true);
             self.note_if_ahead(id, error).await;

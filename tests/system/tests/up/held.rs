@@ -58,7 +58,7 @@ const UNAFFECTED_BY_HOLDS: &str = "GetSpans ListEden StatEden Check OpenMany Get
     AwaitChange TestLock GetPlaces GetTotals ListChildren ListUntold Status \
     ExtendEden CertifyEarly ReplaceBlocks AbandonEden ExpireEden MarkLink Lend ReturnLoans TrustLoans \
     TakeNumbers HoldFiles TakeLease RenewLease EndLease ReleaseHolds ReserveInodes ListTransactions ResolveMove \
-    ReadLog AwaitRecall TakeReaderLease EndReaderLease";
+    ReadLog GetSharing AwaitRecall TakeReaderLease EndReaderLease";
 
 /// Operations that must also succeed, but do not have to recall the delegation.
 const NEED_NO_RECALL: [&str; 6] = ["Stat", "ListKeys", "PutKey", "RemoveKey", "Purge", "across PurgeInode"];

@@ -242,6 +242,7 @@ async fn try_reads(scene: &AccessFixture, ann: &Plain) -> BTreeSet<&'static str>
                 ..Default::default()
             }),
             Read::OpenMany(pb::OpenMany { inodes: inodes.clone() }),
+            Read::GetSharing(pb::GetSharing { files: inodes.clone() }),
             Read::GetTotals(pb::GetTotals { inodes }),
             Read::GetPlaces(pb::GetPlaces { directories: vec![foreign.top] }),
             Read::ListUntold(pb::ListUntold { shards, ..Default::default() }),
@@ -252,6 +253,9 @@ async fn try_reads(scene: &AccessFixture, ann: &Plain) -> BTreeSet<&'static str>
             assert_leaks_nothing(&reply, foreign);
             match reply.result {
                 Some(Reply::GetTotals(totals)) => assert_eq!(totals.reports, []),
+                Some(Reply::GetSharing(sharing)) => {
+                    assert!(sharing.files.iter().all(|file| *file == pb::FileSharing::default()));
+                }
                 Some(Reply::GetPlaces(places)) => assert_eq!(places.directories[0].retention, None),
                 Some(Reply::Stat(stat)) => {
                     assert_eq!(stat.attributes.unwrap().policies.unwrap().retention, None);
