@@ -101,6 +101,7 @@ pub mod edges;
 pub mod encode;
 pub mod fanout;
 pub mod fetch_queue;
+pub mod history_space;
 pub mod holds;
 pub mod keepalive;
 pub mod latency;

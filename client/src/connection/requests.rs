@@ -47,6 +47,7 @@ requests! {
     ListLoans(ListLoans) => ListLoans(ListLoansReply), "loans";
     GetLoanStates(GetLoanStates) => GetLoanStates(GetLoanStatesReply), "loans";
     ListMarked(ListMarked) => ListMarked(ListMarkedReply), "marked files";
+    GetSharing(GetSharing) => GetSharing(GetSharingReply), "loans";
     ListWaiting(ListWaiting) => ListWaiting(ListWaitingReply), "waiting files";
     StatEden(StatEden) => StatEden(StatEdenReply), "unfinished file";
     ListEden(ListEden) => ListEden(ListEdenReply), "unfinished files";

@@ -20,10 +20,14 @@ pub struct Usage {
     pub bytes: u64,
     /// Number of deleted files and old versions that are still kept.
     pub past_files: u64,
+    /// The space that the history uses. A [`Census`](crate::Census) only estimates it as the sum of the logical
+    /// sizes. `eggs_trees` measures it, and takes into account that versions share data.
     pub past_bytes: u64,
-    /// The part of `past_bytes` that was retained only by snapshots at the time of the garbage collector's
-    /// last scan.
+    /// The part of `past_bytes` that a purge would not free, because snapshots or object locks keep it. The
+    /// estimate of a census has only the part whose retention had ended at the garbage collector's last scan.
     pub snapshot_bytes: u64,
+    /// Whether `past_bytes` and `snapshot_bytes` are estimates, in whole or in part.
+    pub is_history_estimated: bool,
     /// The time of the last deletion or replacement. `changed_at` is the time of the last change to a name or
     /// to a file's attributes. Each is unset if there was no such event.
     pub deleted_at: Time,
@@ -74,6 +78,7 @@ impl Usage {
             past_files,
             past_bytes,
             snapshot_bytes: totals.pinned_bytes.min(past_bytes),
+            is_history_estimated: past_files > 0,
             deleted_at: Time(totals.deleted_at),
             changed_at: Time(totals.changed_at),
             quota: Quota { bytes: quota.bytes, files: quota.files },

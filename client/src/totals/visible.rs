@@ -68,6 +68,7 @@ fn with_directory(sum: Usage, below: &Usage) -> Usage {
         past_files: sum.past_files.saturating_add(below.past_files),
         past_bytes: sum.past_bytes.saturating_add(below.past_bytes),
         snapshot_bytes: sum.snapshot_bytes.saturating_add(below.snapshot_bytes),
+        is_history_estimated: sum.is_history_estimated || below.is_history_estimated,
         deleted_at: sum.deleted_at.max(below.deleted_at),
         changed_at: sum.changed_at.max(below.changed_at),
         quotas: sum.quotas.saturating_add(below.quotas),

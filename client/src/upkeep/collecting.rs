@@ -204,6 +204,21 @@ impl Upkeep {
         Ok(Some((DeadEntries { only, ..self.dead_entries(directory) }, next_deaths)))
     }
 
+    /// Returns the names in a directory that had an entry deleted after `since` and no later than `until`, or
+    /// `None` if the directory has no index or the index cannot answer.
+    #[doc(hidden)]
+    pub async fn names_deleted(
+        &self,
+        directory: InodeId,
+        since: Time,
+        until: Time,
+    ) -> Result<Option<BTreeSet<Bytes>>> {
+        let mut gathered = ChangedNamesCollector::default();
+        let wanted = pb::ChangesWanted { since: since.0, died_until: until.0.max(1), cursor: Bytes::new() };
+        let is_known = gathered.ask(&self.client, directory, wanted).await?;
+        Ok(is_known.then_some(gathered.names))
+    }
+
     /// Returns the names in a directory that may have changed after `since`, or `None` if the directory has
     /// no index or the index cannot answer.
     #[doc(hidden)]

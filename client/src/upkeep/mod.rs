@@ -6,6 +6,7 @@ mod areas;
 mod claims;
 mod collecting;
 mod expiry;
+mod history_space;
 mod keepers;
 mod loans;
 mod logs;

@@ -160,7 +160,7 @@ pub mod tiers;
 pub mod totals;
 
 pub use disks::{Disk, Disks, Presence};
-pub use eggs_client_core::{needs, retention as places, snapshot_paths as ways};
+pub use eggs_client_core::{history_space, needs, retention as places, snapshot_paths as ways};
 pub use need::Need;
 pub use queue::{NoRoom, Queue, SpanKey, Urgency};
 pub use share::Share;

@@ -6,8 +6,9 @@
 
 use std::collections::BTreeMap;
 
+use eggs_client_core::history_space::SharedHistory;
 use eggs_client_core::retention::{Rule, Verdict};
-use eggs_proto::pb::Entry;
+use eggs_proto::pb::{Entry, FileSharing};
 use eggs_proto::{Date, Time};
 
 use crate::collect::size;
@@ -32,7 +33,26 @@ struct DeathBucket {
     bytes: u64,
 }
 
-/// Adds up the size of the deleted entries (history) below a directory.
+/// When a deleted entry can be removed to meet a limit.
+#[derive(Debug, Clone, Copy)]
+pub struct Removability {
+    died_at: Time,
+    /// The entry cannot be removed to meet the limit.
+    is_fixed: bool,
+}
+
+impl Removability {
+    pub fn is_fixed(self) -> bool {
+        self.is_fixed
+    }
+
+    /// Returns when both entries can be removed.
+    fn join(self, other: Removability) -> Removability {
+        Removability { died_at: self.died_at.max(other.died_at), is_fixed: self.is_fixed || other.is_fixed }
+    }
+}
+
+/// Adds up the space that the deleted entries (history) below a directory use.
 #[derive(Debug, Default)]
 pub struct HistoryTally {
     /// The time at which the count began.
@@ -57,27 +77,50 @@ impl HistoryTally {
     /// Entries that only the grace period keeps are not counted. They will be removed anyway, and the parts
     /// of an upload must not displace real history.
     pub fn add(&mut self, entry: &Entry, verdict: &Verdict, rule: &Rule, entered_at: Time) -> bool {
+        let removability = self.removability(entry, verdict, rule, entered_at);
+        if let Some(removability) = removability {
+            self.count(size(entry), removability);
+        }
+        removability.is_some_and(|removability| !removability.is_fixed)
+    }
+
+    /// Returns when an entry can be removed, or `None` if it does not count. The arguments are those of
+    /// [`HistoryTally::add`].
+    pub fn removability(
+        &self,
+        entry: &Entry,
+        verdict: &Verdict,
+        rule: &Rule,
+        entered_at: Time,
+    ) -> Option<Removability> {
         let died_at = Time(entry.died_at);
         let is_pinned = rule.pin(Time(entry.created_at), died_at).is_some();
         let grace_ends = Time(entry.died_at.saturating_add(rule.grace_ns));
         if !is_pinned && !matches!(verdict, Verdict::Stays(until) if *until > grace_ends) {
-            return false;
+            return None;
         }
-        let bytes = size(entry);
+        let is_locked = entry.state().is_locked(Date::uncorrected(self.now));
+        Some(Removability { died_at, is_fixed: is_pinned || is_locked || entry.created_at < entered_at.0 })
+    }
+
+    /// Counts the files that share data. The space of such a file counts once the last file that needs it can
+    /// be removed, and not at all while a current file needs it.
+    pub fn add_shared(&mut self, shared: SharedHistory<Removability>) {
+        let count = |file: &FileSharing, removability| self.count(file.own_size, removability);
+        shared.resolve(Removability::join, count);
+    }
+
+    fn count(&mut self, bytes: u64, Removability { died_at, is_fixed }: Removability) {
         self.bytes = self.bytes.saturating_add(bytes);
-        if is_pinned
-            || entry.state().is_locked(Date::uncorrected(self.now))
-            || entry.created_at < entered_at.0
-        {
+        if is_fixed {
             self.fixed_bytes = self.fixed_bytes.saturating_add(bytes);
-            return false;
+            return;
         }
         self.insert(DeathBucket { last: died_at, bytes });
         while self.removable.len() > DEATHS_MAX {
             self.shift += 1;
             std::mem::take(&mut self.removable).into_values().for_each(|deaths| self.insert(deaths));
         }
-        true
     }
 
     fn insert(&mut self, deaths: DeathBucket) {
