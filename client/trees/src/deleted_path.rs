@@ -27,7 +27,10 @@ pub(crate) async fn list_deaths(client: &Client, path: &ClusterPath) -> Result<V
 
 /// Returns the deleted directories that had `path`. Directories that were moved away are not included,
 /// because their history has moved with them.
-async fn deleted_directories(client: &Client, path: &ClusterPath) -> Result<Vec<InodeId>, ClientError> {
+pub(crate) async fn deleted_directories(
+    client: &Client,
+    path: &ClusterPath,
+) -> Result<Vec<InodeId>, ClientError> {
     let mut directories = Vec::new();
     let mut prefix = ClusterPath::root();
     for name in path.components() {

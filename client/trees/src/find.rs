@@ -12,7 +12,7 @@ use crate::options::options;
 use crate::pages::{self, PageVisitor, PagedDirectory};
 use crate::path::stat_behind_links;
 use crate::run::OperationRun;
-use crate::{ClusterPath, Event, Operation, Result, Totals, TreePath, Trees};
+use crate::{ClusterPath, Event, Operation, Result, Totals, TreePath, Trees, trash};
 
 options! {
     /// Filter conditions for [`Trees::find`]. With no conditions, everything matches.
@@ -27,6 +27,10 @@ options! {
         modified_before: Option<SystemTime>,
         /// Only entries at most this many levels below the path.
         max_depth: Option<u32>,
+        /// Searches the deleted names instead of the current ones, also inside deleted directories, and reports
+        /// them as [`Event::MatchedDeleted`]. The path may be a deleted directory. The instant of the view is
+        /// ignored.
+        deleted: bool,
     }
     without setters {
         names: Vec<Pattern>,
@@ -51,9 +55,13 @@ impl FindOptions {
         FindOptions { kind: Some((InodeType::File, Some(kind))), ..self }
     }
 
-    fn matches(&self, name: &[u8], found: &Metadata) -> bool {
-        let modified = system_time(found.mtime);
+    pub(crate) fn matches_name(&self, name: &[u8]) -> bool {
         self.names.iter().all(|pattern| pattern.matches(name))
+    }
+
+    pub(crate) fn matches(&self, name: &[u8], found: &Metadata) -> bool {
+        let modified = system_time(found.mtime);
+        self.matches_name(name)
             && self.kind.is_none_or(|kind| kind == (found.kind, found.special_file()))
             && self.min_size.is_none_or(|min| found.is_file() && found.size >= min)
             && self.max_size.is_none_or(|max| found.is_file() && found.size <= max)
@@ -75,6 +83,12 @@ impl Trees {
         options: &'a FindOptions,
     ) -> Operation<'a, Totals> {
         Box::pin(async move {
+            if options.deleted {
+                let run = OperationRun::new(self);
+                let mut matched = Totals::default();
+                let result = trash::find(&run, path, options, &mut matched).await;
+                return run.finish(result, matched);
+            }
             let finder = Arc::new(FindTree {
                 run: OperationRun::new(self),
                 options: options.clone(),

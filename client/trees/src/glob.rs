@@ -1,11 +1,17 @@
 //! Expands patterns in paths of the cluster.
 
-use eggs_client::{ListOptions, Refusal, View};
-use eggs_glob::Pattern;
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
+use eggs_client::{Client, ListOptions, Refusal, View};
+use eggs_glob::Pattern;
+use eggs_proto::Time;
+use parking_lot::Mutex;
+
+use crate::deleted_path::list_deaths;
 use crate::error::unless_refused;
 use crate::path::ClusterPath;
-use crate::{About, Error, Result};
+use crate::{About, Error, Event, FindOptions, Result, Trees};
 
 /// Maximum number of paths that one pattern may match, because all matches are held in memory.
 const MATCHES_MAX: usize = 1_000_000;
@@ -26,6 +32,104 @@ pub async fn expand_dead(view: &View, typed: &[ClusterPath]) -> Result<Vec<Clust
 /// Like [`expand_dead`], but excludes names whose files were only moved elsewhere.
 pub async fn expand_deleted(view: &View, typed: &[ClusterPath]) -> Result<Vec<ClusterPath>> {
     expand_in(view, typed, GlobNameScope::Deleted).await
+}
+
+/// Expands patterns in the operands of an undelete. In a historical view, a pattern matches the names that
+/// existed then, and have changed since or are directories. Otherwise it matches the names that are deleted
+/// and have no current entry, also inside deleted directories.
+pub async fn expand_restorable(view: &View, typed: &[ClusterPath]) -> Result<Vec<ClusterPath>> {
+    let mut paths = Vec::with_capacity(typed.len());
+    for path in typed {
+        let is_literal = !is_pattern(path.as_bytes()) || is_among(view, path, GlobNameScope::Deleted).await?;
+        let mut found = match view.time() {
+            _ if is_literal => Vec::new(),
+            Time::ZERO => matching_deleted(view.client(), path).await?,
+            _ => changed_since(view, matching(view, path, GlobNameScope::Living).await?).await?,
+        };
+        if found.is_empty() {
+            found.push(path.clone());
+        }
+        paths.append(&mut found);
+    }
+    Ok(paths)
+}
+
+/// Returns the paths that do not lead to the same file now as in `view`.
+async fn changed_since(view: &View, paths: Vec<ClusterPath>) -> Result<Vec<ClusterPath>> {
+    let mut changed = Vec::new();
+    for path in paths {
+        let then = view.resolve(&path).await.about(&path)?;
+        if then.is_directory()
+            || unless_refused(view.client().resolve(&path).await).about(&path)? != Some(then)
+        {
+            changed.push(path);
+        }
+    }
+    Ok(changed)
+}
+
+/// Returns whether `path`, read literally, exists or was deleted, even inside a deleted directory.
+async fn is_current_or_deleted(client: &Client, path: &ClusterPath) -> Result<bool> {
+    for mut deaths in unless_refused(list_deaths(client, path).await).about(path)?.unwrap_or_default() {
+        if deaths.next().await.about(path)?.is_some() {
+            return Ok(true);
+        }
+    }
+    exists(&client.at(Time::ZERO), path).await
+}
+
+/// Returns the deleted paths that match a pattern and have no current entry, in name order.
+async fn matching_deleted(client: &Client, path: &ClusterPath) -> Result<Vec<ClusterPath>> {
+    let mut top = path.clone();
+    while is_pattern(top.as_bytes()) && !is_current_or_deleted(client, &top).await? {
+        top = top.parent();
+    }
+    if top == *path {
+        return Ok(Vec::new());
+    }
+    let mut patterns = Vec::new();
+    for name in path.components().skip(top.components().count()) {
+        let text =
+            std::str::from_utf8(name).map_err(|_| Error::refused(path, "a pattern must be valid UTF-8"))?;
+        patterns
+            .push((Pattern::typed(text).map_err(|why| Error::refused(path, why))?, text.starts_with('.')));
+    }
+    let mut options = FindOptions::new().deleted(true).max_depth(u32::try_from(patterns.len()).ok());
+    if let Some((last, _)) = patterns.last() {
+        options = options.name(last.clone());
+    }
+    let found = Arc::new(Mutex::new(BTreeSet::new()));
+    let collected = Arc::clone(&found);
+    let depth = path.components().count();
+    let trees = Trees::new(client).observer(move |event: Event<'_>| {
+        let Event::MatchedDeleted { path, .. } = event else { return };
+        let Ok(path) = ClusterPath::parse(&path.to_bytes()) else { return };
+        let matches = |(name, (pattern, has_dot)): (&[u8], &(Pattern, bool))| {
+            pattern.matches(name) && (name[0] != b'.' || *has_dot)
+        };
+        let is_match = path.components().count() == depth
+            && path.components().rev().zip(patterns.iter().rev()).all(matches);
+        let mut collected = collected.lock();
+        if is_match && collected.len() <= MATCHES_MAX {
+            collected.insert(path.as_bytes().to_vec());
+        }
+    });
+    trees.find(&client.at(Time::ZERO), &top, &options).await.map_err(Error::from)?;
+    let found = std::mem::take(&mut *found.lock());
+    if found.len() > MATCHES_MAX {
+        return Err(Error::refused(
+            path,
+            format!("more than {MATCHES_MAX} paths match; specify a directory instead"),
+        ));
+    }
+    let mut free = Vec::new();
+    for found in found {
+        let found = ClusterPath::parse(&found).map_err(Error::invalid)?;
+        if !exists(&client.at(Time::ZERO), &found).await? {
+            free.push(found);
+        }
+    }
+    Ok(free)
 }
 
 /// The set of a directory's names that a pattern is matched against.

@@ -4,14 +4,16 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use eggs_client::{ClientError, Entry, ListOptions, View, system_time};
+use eggs_client::{Census, ClientError, Entry, ListOptions, View, system_time};
 use eggs_proto::{InodeId, Time};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
+use tokio::sync::OnceCell;
 
 use crate::error::unless_missing;
 use crate::options::options;
 use crate::run::OperationRun;
+use crate::trash::{DirectoryWithDeletions, subdirectories_with_deletions};
 use crate::walk::{self, Entered, Visitor};
 use crate::{About, ClusterPath, Error, Event, ListedEntry, Operation, Result, Totals, TreePath, Trees};
 
@@ -25,7 +27,8 @@ options! {
         itself: bool,
         /// If the path is a link to a directory, lists that directory. A path that ends with `/` always does.
         follow_link: bool,
-        /// After a directory, lists each directory in it.
+        /// After a directory, lists each directory in it. A listing of former (dead) entries also enters deleted
+        /// directories, and skips the trees in which nothing was ever deleted.
         recursive: bool,
         /// Fills in [`Entry::metadata`] and [`ListedEntry::link`].
         details: bool,
@@ -80,7 +83,13 @@ impl Trees {
             let run = OperationRun::new(self);
             let view = view.clone();
             let options = options.clone();
-            let lister = Arc::new(TreeLister { run, view, options, totals: Mutex::default() });
+            let lister = Arc::new(TreeLister {
+                run,
+                view,
+                options,
+                totals: Mutex::default(),
+                census: OnceCell::new(),
+            });
             lister.run.finish(lister.path(path).await, *lister.totals.lock())
         })
     }
@@ -91,6 +100,7 @@ struct TreeLister {
     view: View,
     options: ListingOptions,
     totals: Mutex<Totals>,
+    census: OnceCell<Census>,
 }
 
 type Node = (TreePath, InodeId);
@@ -100,6 +110,14 @@ impl Visitor for TreeLister {
     const IN_ORDER: bool = true;
 
     async fn enter(&self, (path, inode): &mut Node, entered: &mut Entered<Node>) -> Result {
+        if self.options.dead && self.options.recursive {
+            let below = subdirectories_with_deletions(self.census().await?, *inode).await.about(&*path)?;
+            entered.children.extend(below.into_iter().map(|(name, inode, _)| (path.join(&name), inode)));
+            // A user may not list a directory that only leads to the granted ones.
+            if !self.view.client().reads_all_of(*inode).await.about(&*path)? {
+                return Ok(());
+            }
+        }
         self.run.report(Event::Listing(path))?;
         // Subdirectories found before a refusal are still listed.
         self.directory(path, *inode, &mut entered.children).await.or_else(|error| self.run.tolerate(error))
@@ -107,9 +125,22 @@ impl Visitor for TreeLister {
 }
 
 impl TreeLister {
+    async fn census(&self) -> Result<&Census> {
+        self.census.get_or_try_init(|| self.view.client().census_within(Census::PATIENCE)).await.about("")
+    }
+
     async fn path(self: &Arc<Self>, path: &ClusterPath) -> Result {
         let found = self.view.lookup(path.as_bytes()).await;
         let is_gone = found.as_ref().is_err_and(ClientError::is_not_found);
+        if self.options.dead && self.options.recursive && is_gone {
+            // The path may be a deleted file instead.
+            if let Ok(deleted) =
+                DirectoryWithDeletions::at(self.view.client(), self.census().await?, path).await
+            {
+                let roots = deleted.into_iter().map(|directory| (directory.path, directory.inode));
+                return walk::visit(self.clone(), roots.collect(), &self.run).await;
+            }
+        }
         if self.options.dead && is_gone && self.deaths(path).await? {
             return Ok(());
         }

@@ -1,8 +1,8 @@
 //! A point in time as users specify it: either a time or the name of a snapshot.
 //!
 //! Text that parses as a time always means that time, so a new snapshot never changes the meaning of a
-//! script. The exception is a bare time of day, such as `15:00`. Up to 0.4.0 such text could only be a
-//! snapshot name, so a snapshot with that name takes precedence.
+//! script. The exceptions are the forms that an earlier release could only read as a snapshot name, such as
+//! `15:00` or `30D`. A snapshot with such a name takes precedence.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -38,7 +38,7 @@ impl Moment {
 
     /// Returns the text that a user must type to refer to the snapshot `name`.
     pub fn of_snapshot(name: &str) -> String {
-        let is_time = Typed::parse(name).is_ok_and(|time| !time.is_clock());
+        let is_time = Typed::parse(name).is_ok_and(|time| !time.yields_to_snapshot());
         let is_plain = !is_time && !name.starts_with(SNAPSHOT) && !name.starts_with('-');
         if is_plain { name.to_owned() } else { format!("{SNAPSHOT}{name}") }
     }
@@ -80,7 +80,7 @@ impl Moment {
             Ok(time) => time,
             Err(why) => return self.snapshot(client, paths, why).await.map(of_instant),
         };
-        if time.is_clock()
+        if time.yields_to_snapshot()
             && let Some(instant) = instant_of(client, &self.text, paths).await?
         {
             return Ok(of_instant(instant));

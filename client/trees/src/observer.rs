@@ -25,6 +25,8 @@ pub enum Event<'a> {
     Walked { path: &'a TreePath, entry: &'a Entry, has_more: &'a [bool] },
     /// An entry meets the conditions of [`Trees::find`](crate::Trees::find).
     Matched { path: &'a TreePath, metadata: &'a Metadata },
+    /// Like `Matched`, but for a name that was deleted at `died_at`.
+    MatchedDeleted { path: &'a TreePath, metadata: &'a Metadata, died_at: Time },
     /// [`Trees::totals`](crate::Trees::totals) has added up everything below a path.
     Summed { path: &'a TreePath, totals: Totals },
     /// [`Trees::diff`](crate::Trees::diff) has found a difference.

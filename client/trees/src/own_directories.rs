@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use eggs_client::{Census, Client, Grant, Headroom, Usage, UserRole};
+use eggs_client::{Census, Grant, Headroom, Usage, UserRole};
 use futures_util::future::{BoxFuture, join_all};
 use tokio::time::timeout;
 
@@ -45,7 +45,7 @@ impl Trees {
                 return Ok(Vec::new());
             }
             let census = client.census_within(Census::PATIENCE).await.about("")?;
-            let counts = grants.into_iter().map(|(grant, is_found)| count(client, &census, grant, is_found));
+            let counts = grants.into_iter().map(|(grant, is_found)| count(self, &census, grant, is_found));
             Ok(join_all(counts.collect::<Vec<_>>()).await)
         })
     }
@@ -55,12 +55,16 @@ fn rank(role: UserRole) -> Option<usize> {
     [UserRole::Reader, UserRole::Writer, UserRole::Admin].into_iter().position(|known| known == role)
 }
 
-async fn count(client: &Client, census: &Census, grant: Grant, is_found: Option<bool>) -> OwnDirectory {
+async fn count(trees: &Trees, census: &Census, grant: Grant, is_found: Option<bool>) -> OwnDirectory {
+    let client = trees.client();
     let headroom = async { Some(client.directory_inode(grant.directory).await.ok()?.headroom().await) };
     let (usage, headroom) =
         tokio::join!(timeout(COUNT_TIMEOUT, census.usage(grant.directory)), timeout(COUNT_TIMEOUT, headroom));
     let Headroom { bytes, .. } = headroom.ok().flatten().unwrap_or_default();
     let (quota_bytes, quota_bytes_left) = bytes.unzip();
-    let usage = usage.ok().and_then(std::result::Result::ok);
+    let usage = match usage {
+        Ok(Ok(usage)) => Some(trees.measured(census, grant.directory, usage).await.unwrap_or(usage)),
+        _ => None,
+    };
     OwnDirectory { grant, is_found, usage, quota_bytes, quota_bytes_left }
 }

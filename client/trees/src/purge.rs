@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use eggs_client::upkeep::Upkeep;
 use eggs_client::{ClientError, Death, Deaths, Entry, ListOptions, Metadata, OnLock, Refusal};
+use eggs_janitor_core::history_space::{SharedHistory, is_shared};
 use eggs_janitor_core::needs::{Need, is_replaced_name};
 use eggs_proto::names::ANCHORED;
 use eggs_proto::{InodeId, Time, pb};
@@ -21,8 +22,6 @@ use crate::{About, ClusterPath, Error, ErrorKind, Event, Hint, Operation, Result
 
 /// Maximum number of names in one request.
 const NAMES_AT_ONCE: usize = 256;
-/// Number of purged files to accumulate before asking the shards which of them are still stored.
-const UNCHECKED_FILES_MAX: usize = 4096;
 
 options! {
     /// Options of [`Trees::purge`]. By default, everything that was deleted is purged, however recently.
@@ -58,8 +57,8 @@ pub enum PurgeOnly {
 pub struct Purged {
     /// Number of purged entries other than directories.
     pub files: u64,
-    /// Bytes that the purged files store themselves, without redundancy. All of this is freed except
-    /// `shared_bytes`.
+    /// Bytes that the purged files store themselves or keep alive, without redundancy. All of this is freed
+    /// except `shared_bytes`.
     pub bytes: u64,
     pub directories: u64,
     /// Number of purged former names whose inode still has another name, or is purged under another one.
@@ -67,7 +66,7 @@ pub struct Purged {
     /// Number of entries that could not be purged, for example because a snapshot retains them.
     pub refused: u64,
     /// Number of purged files whose data stays stored while other files share it. `shared_bytes` is their
-    /// size. A dry run does not count them.
+    /// size.
     pub shared_files: u64,
     pub shared_bytes: u64,
     /// Number of spared entries per reason, in the order of [`Need::ALL`].
@@ -146,8 +145,8 @@ async fn purge(
         dry_run: options.dry_run,
         on_lock: if options.break_locks { OnLock::Break } else { OnLock::Spare },
         purged: Mutex::default(),
-        unchecked: Mutex::default(),
         shared: Mutex::default(),
+        still_stored: Mutex::default(),
         links_left: Mutex::default(),
         linked: Mutex::default(),
         staying: Mutex::default(),
@@ -156,15 +155,38 @@ async fn purge(
     });
     let result = visitor.all(path, living, options.only).await;
     *purged = *visitor.purged.lock();
+    let shared = std::mem::take(&mut *visitor.shared.lock());
+    count_shared(shared, purged);
     result?;
-    // Check the shared files again, because the files that shared their contents may have been purged later.
-    let files =
-        [&visitor.unchecked, &visitor.shared].map(|files| std::mem::take(&mut *files.lock())).concat();
-    for (_, bytes) in Upkeep::new(run.client()).nameless(files).await.about(path)? {
+    // Check these files again, because the files that shared their contents may have been purged later.
+    let still_stored = std::mem::take(&mut *visitor.still_stored.lock());
+    for (_, bytes) in Upkeep::new(run.client()).nameless(still_stored).await.about(path)? {
         purged.shared_files += 1;
         purged.shared_bytes = purged.shared_bytes.saturating_add(bytes);
     }
     Ok(())
+}
+
+/// Adds the files that share data to a summary.
+fn count_shared(shared: SharedHistory<()>, purged: &mut Purged) {
+    for (file, label) in shared.files() {
+        if label.is_some() {
+            purged.bytes = purged.bytes.saturating_add(file.own_size);
+            purged.shared_files += 1;
+            purged.shared_bytes = purged.shared_bytes.saturating_add(file.own_size);
+        }
+    }
+    shared.resolve(
+        |(), ()| (),
+        |file, ()| {
+            if file.nameless {
+                purged.bytes = purged.bytes.saturating_add(file.own_size);
+            } else {
+                purged.shared_files -= 1;
+                purged.shared_bytes = purged.shared_bytes.saturating_sub(file.own_size);
+            }
+        },
+    );
 }
 
 struct PurgeTree {
@@ -175,10 +197,10 @@ struct PurgeTree {
     dry_run: bool,
     on_lock: OnLock,
     purged: Mutex<Purged>,
-    /// Purged files that may still be stored and have not been checked yet. `shared` holds those that were
-    /// still stored when their shards were asked.
-    unchecked: Mutex<Vec<InodeId>>,
-    shared: Mutex<Vec<InodeId>>,
+    /// The purged files that share data. They are added to `purged` at the end.
+    shared: Mutex<SharedHistory<()>>,
+    /// The purged files that were still stored afterwards, on shards that cannot report shared data beforehand.
+    still_stored: Mutex<Vec<InodeId>>,
     /// For each hard-linked file, the number of links that the walk has not visited yet. Keyed by the file's
     /// hidden directory (anchor).
     links_left: Mutex<HashMap<Option<InodeId>, u64>>,
@@ -551,12 +573,13 @@ impl PurgeTree {
         let due: Vec<Death> = others.into_iter().filter(|death| self.is_due(death)).collect();
         for deaths in due.chunks(NAMES_AT_ONCE) {
             let anchors = self.anchors(deaths).await.about(path)?;
-            let sizes = self.sizes(deaths).await.about(path)?;
+            let mut files = self.files(deaths).await.about(path)?;
+            let mut gone = Vec::new();
             for (death, outcome) in deaths.iter().zip(self.remove(directory, deaths, scope).await) {
                 let is_gone = death.owned && matches!(outcome, Ok(None));
-                if is_gone {
-                    let bytes = &mut self.purged.lock().bytes;
-                    *bytes = bytes.saturating_add(sizes.get(&death.target).copied().unwrap_or(0));
+                if let Some(file) = files.remove(&death.target).filter(|_| is_gone) {
+                    gone.push(InodeId(file.file));
+                    self.count_space(file);
                 }
                 let path = || if directory.is_anchor() { path.clone() } else { path.join(&death.name) };
                 entered.broken |= self.run.is_refused(self.note(node, death, path, outcome).await)?;
@@ -566,35 +589,63 @@ impl PurgeTree {
                         .extend(self.after_link(PurgeDirectory::new(anchor, path(), scope)).await?);
                 }
             }
-            if self.unchecked.lock().len() >= UNCHECKED_FILES_MAX {
-                let files = std::mem::take(&mut *self.unchecked.lock());
-                let shared = Upkeep::new(self.run.client()).nameless(files).await.about(path)?;
-                self.shared.lock().extend(shared.into_iter().map(|(file, _)| file));
+            let upkeep = Upkeep::new(self.run.client());
+            if !upkeep.reports_sharing() && !self.dry_run {
+                let stored = upkeep.nameless(gone).await.about(path)?;
+                self.still_stored.lock().extend(stored.into_iter().map(|(file, _)| file));
             }
         }
         Ok(())
     }
 
-    /// Returns, for each entry, the number of bytes that purging it frees.
-    async fn sizes(&self, deaths: &[Death]) -> eggs_client::Result<HashMap<InodeId, u64>> {
-        let files =
-            deaths.iter().filter(|death| death.owned && death.target.is_file()).map(|death| death.target);
-        let (upkeep, (links, files)) =
-            (Upkeep::new(self.run.client()), files.partition::<Vec<_>, _>(|file| file.is_link()));
-        let mut sizes = HashMap::from_iter(upkeep.own_sizes(files, |_| true).await?);
-        // A historical link count includes deleted hard links. Count the file's bytes only when its last link
-        // is visited.
-        let view = self.run.client().at(self.run.client().now());
-        for link in links {
-            let Some(file) = unless_missing(view.stat_inode(link).await)? else { continue };
+    /// Returns the file whose space each entry holds, and looks up the nameless files that these keep alive.
+    async fn files(&self, deaths: &[Death]) -> eggs_client::Result<HashMap<InodeId, pb::FileSharing>> {
+        let upkeep = Upkeep::new(self.run.client());
+        let mut versions = Vec::new();
+        for death in deaths.iter().filter(|death| death.owned && death.target.is_file()) {
+            let version = if death.target.is_link() {
+                self.freed_by_link(death.target).await?
+            } else {
+                Some(death.target)
+            };
+            versions.extend(version.map(|version| (death.target, version)));
+        }
+        let mut sharing = upkeep.sharing(versions.iter().map(|&(_, version)| version).collect()).await?;
+        sharing.values().for_each(|file| self.shared.lock().note_lenders(file));
+        upkeep.find_lenders(&self.shared).await?;
+        Ok(versions
+            .into_iter()
+            .filter_map(|(target, version)| Some((target, sharing.remove(&version)?)))
+            .collect())
+    }
+
+    /// Returns the last version of a hard-linked file if `link` is the last of its links to be visited.
+    async fn freed_by_link(&self, link: InodeId) -> eggs_client::Result<Option<InodeId>> {
+        let client = self.run.client();
+        // A historical link count includes deleted hard links.
+        let Some(file) = unless_missing(client.at(client.now()).stat_inode(link).await)? else {
+            return Ok(None);
+        };
+        let is_last = {
             let mut links_left = self.links_left.lock();
             let left = links_left.entry(file.anchor()).or_insert(file.links().into());
             *left = left.saturating_sub(1);
-            if *left == 0 {
-                sizes.insert(link, file.size);
-            }
+            *left == 0
+        };
+        if !is_last {
+            return Ok(None);
         }
-        Ok(sizes)
+        let attributes = Upkeep::new(client).attributes_of(link).await?;
+        Ok(attributes.and_then(|file| file.linked).map(|linked| InodeId(linked.version)))
+    }
+
+    fn count_space(&self, file: pb::FileSharing) {
+        if is_shared(&file) {
+            self.shared.lock().add(file, Some(()));
+        } else {
+            let bytes = &mut self.purged.lock().bytes;
+            *bytes = bytes.saturating_add(file.own_size);
+        }
     }
 
     /// Returns, for each hard link among these entries, the hidden directory (anchor) of its file.
@@ -626,9 +677,6 @@ impl PurgeTree {
             (false, _) => purged.names += 1,
             (true, false) => purged.files += 1,
             (true, true) => purged.directories += 1,
-        }
-        if death.owned && death.target.is_file() && !self.dry_run {
-            self.unchecked.lock().push(death.target);
         }
         self.run.progress().files(1);
     }

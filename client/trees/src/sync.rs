@@ -249,7 +249,8 @@ async fn copy_and_remove(syncer: &Arc<SyncTree>, root: SyncDirectory) -> Result 
         return Err(error);
     }
     let removals = std::mem::take(&mut *syncer.removals.lock());
-    if !removals.is_empty() && !syncer.has_entries.load(Relaxed) && !has_expired(syncer, &root).await? {
+    let may_remove = options.allow_empty_source || syncer.has_entries.load(Relaxed);
+    if !removals.is_empty() && !may_remove && !has_expired(syncer, &root).await? {
         return Err(
             Error::refused("", "the source is empty, so nothing is removed").with_hint(Hint::RemoveInstead)
         );

@@ -3,6 +3,7 @@
 //! Text is parsed without a cluster, so that invalid input is rejected early. Relative times such as `10min`
 //! and `yesterday` are resolved to instants later, because that needs the cluster's time ([`Typed::past`]).
 
+mod calendar;
 mod durations;
 mod zone;
 
@@ -14,28 +15,18 @@ use eggs_proto::limits::CLOCK_OFFSET_MAX;
 use eggs_proto::text::{period, short_duration};
 use jiff::Timestamp;
 use jiff::civil::{self, Date, DateTime, Weekday};
-use jiff::fmt::temporal::Pieces;
 use jiff::tz::TimeZone;
 
-pub use self::durations::{duration_text, parse_duration};
+use self::calendar::of_calendar;
+pub use self::durations::{duration_text, has_only_bare_minutes, parse_duration};
 use self::zone::Zone;
 
 /// The accepted time formats, for the help of options that take a time.
-pub const FORMS: &str = "10min or '2h 30m ago', 'yesterday 18:00', 9:00 (today), monday, 2026-12-01, '2026-12-01 18:00' (in your \
+pub const FORMS: &str = "10min or '2 days ago', 'yesterday 18:00', 9:00 (today), 'last friday', '1 Dec 2026', '2026-12-01 18:00' (in your \
                          time zone, unless another one follows), RFC 3339, what date, stat and git print, @SECONDS or nanoseconds \
                          since 1970, or the name of a snapshot";
 /// The most common formats, for error messages.
 const EXAMPLES: &str = "10min, 'yesterday 18:00' or 2026-12-01";
-
-/// Date formats that other programs print, without their zones: git and `date`, RFC 2822, and `date` in
-/// English locales.
-const PRINTED: [&str; 5] = [
-    "%a %b %d %H:%M:%S %Y",
-    "%a, %d %b %Y %H:%M:%S",
-    "%a %b %d %I:%M:%S %p %Y",
-    "%a %d %b %Y %I:%M:%S %p",
-    "%a %d %b %H:%M:%S %Y",
-];
 
 /// A time as it was typed.
 #[derive(Debug, Clone, PartialEq)]
@@ -57,6 +48,8 @@ enum TypedTimeForm {
     Yesterday(civil::Time),
     /// The most recent occurrence of this weekday and time.
     Last(Weekday, civil::Time),
+    /// Like `Last`, but never today, as in `last friday`.
+    BeforeToday(Weekday, civil::Time),
 }
 
 impl Typed {
@@ -83,9 +76,15 @@ impl Typed {
         matches!(self.form, TypedTimeForm::Exact(_))
     }
 
-    /// Returns whether the text is only a time of day, as in `15:00`.
-    pub(crate) fn is_clock(&self) -> bool {
-        matches!(self.form, TypedTimeForm::Clock(_))
+    /// Returns whether an earlier release could only read the text as the name of a snapshot. Such a snapshot
+    /// takes precedence over the time.
+    pub(crate) fn yields_to_snapshot(&self) -> bool {
+        match self.form {
+            TypedTimeForm::Exact(_) => false,
+            TypedTimeForm::Clock(_) | TypedTimeForm::BeforeToday(..) => true,
+            TypedTimeForm::Ago(_) => self.text != "now" && !is_plain_age(&self.text),
+            _ => !is_plain_day(&self.text, &self.zone),
+        }
     }
 
     /// Resolves the text to an instant that is not in the future, given the cluster's time `now`.
@@ -158,6 +157,7 @@ impl Typed {
             TypedTimeForm::Date(date) => self.zone.timestamp(date, local),
             TypedTimeForm::Today(time) | TypedTimeForm::Clock(time) => at(Ok(today), time),
             TypedTimeForm::Yesterday(time) => at(today.yesterday(), time),
+            TypedTimeForm::BeforeToday(weekday, time) => at(today.nth_weekday(-1, weekday), time),
             TypedTimeForm::Last(weekday, time) => match at(last(weekday), time) {
                 // The time is still in the future today, so use the previous week.
                 Ok(timestamp) if timestamp > now => at(today.nth_weekday(-1, weekday), time),
@@ -166,6 +166,17 @@ impl Typed {
         };
         timestamp.map_err(|why| format!("'{}' {why}", self.text))
     }
+}
+
+/// Returns whether an age has a form that 0.5.0 accepted.
+fn is_plain_age(text: &str) -> bool {
+    !text.starts_with('a') && !text.contains(|letter: char| letter.is_ascii_uppercase() && letter != 'M')
+}
+
+/// Returns whether a day has a form that 0.5.0 accepted.
+fn is_plain_day(text: &str, zone: &Zone) -> bool {
+    let rest = Zone::split(text).filter(|_| *zone != Zone::Local).map(|(rest, _)| rest);
+    calendar::is_plain(rest.as_deref().unwrap_or(text))
 }
 
 fn out_of_range(_: jiff::Error) -> String {
@@ -203,54 +214,20 @@ fn since_1970(seconds: &str) -> Option<Timestamp> {
 
 /// Parses the forms that mean the same in every time zone.
 fn without_zone(text: &str) -> Option<TypedTimeForm> {
-    if text == "now" {
+    let lower = text.to_ascii_lowercase();
+    if lower == "now" {
         return Some(TypedTimeForm::Ago(Duration::ZERO));
     }
     if let Some(seconds) = text.strip_prefix('@') {
         return since_1970(seconds).map(TypedTimeForm::Exact);
     }
-    let before = text.strip_suffix("ago").unwrap_or(text).trim();
-    parse_duration(before)
+    let before = lower.strip_suffix("ago").map_or(text, |before| &text[..before.len()]).trim();
+    let one =
+        before.split_once(' ').filter(|(article, _)| ["a", "an"].contains(&&*article.to_ascii_lowercase()));
+    parse_duration(&one.map_or_else(|| before.to_owned(), |(_, unit)| format!("1{unit}")))
         .map(TypedTimeForm::Ago)
         .ok()
         .or_else(|| text.parse().map(TypedTimeForm::Exact).ok())
-}
-
-/// Parses a day with an optional time of day, without a zone.
-fn of_calendar(text: &str) -> Option<TypedTimeForm> {
-    // Reject text with a zone, which the parser would accept and ignore.
-    let has_zone = |pieces: Pieces<'_>| pieces.offset().is_some() || pieces.time_zone_annotation().is_some();
-    let iso = text.parse().ok().filter(|_| !Pieces::parse(text).is_ok_and(has_zone));
-    let printed = || PRINTED.iter().find_map(|form| DateTime::strptime(form, text).ok());
-    let dated = iso.or_else(printed).map(TypedTimeForm::Date);
-    dated.or_else(|| clock(text).map(TypedTimeForm::Clock)).or_else(|| of_day(text))
-}
-
-/// Parses a time of day, with or without seconds.
-fn clock(text: &str) -> Option<civil::Time> {
-    ["%H:%M", "%H:%M:%S"].iter().find_map(|form| civil::Time::strptime(form, text.trim()).ok())
-}
-
-/// Parses a named day with an optional time, which defaults to the start of the day.
-fn of_day(text: &str) -> Option<TypedTimeForm> {
-    const WEEKDAYS: [&str; 7] =
-        ["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"];
-    let (day, time) = text.split_once(char::is_whitespace).unwrap_or((text, "0:00"));
-    let time = clock(time)?;
-    match day.to_ascii_lowercase().as_str() {
-        "today" => Some(TypedTimeForm::Today(time)),
-        "yesterday" => Some(TypedTimeForm::Yesterday(time)),
-        day => {
-            let is_it = |weekday: &&str| day.len() >= 3 && weekday.starts_with(day);
-            let found = WEEKDAYS.iter().position(is_it).and_then(|n| i8::try_from(n).ok());
-            match found.and_then(|n| Weekday::from_monday_zero_offset(n).ok()) {
-                Some(weekday) => Some(TypedTimeForm::Last(weekday, time)),
-                None => Date::strptime("%Y-%m-%d", day)
-                    .ok()
-                    .map(|date| TypedTimeForm::Date(date.to_datetime(time))),
-            }
-        }
-    }
 }
 
 /// Returns the current time by this machine's clock.
@@ -396,8 +373,28 @@ mod tests {
             ("2023-11-14T22:13:20", NOW.0),
             ("2023-11-14 9:00", today + at(9, 0)),
             ("2023-11-14", today),
+            ("30D", NOW.0 - 30 * DAY),
+            ("2 Days Ago", NOW.0 - 2 * DAY),
+            ("an hour ago", NOW.0 - at(1, 0)),
+            ("last friday", today - 4 * DAY),
+            ("Last Tuesday at 6pm", today - 7 * DAY + at(18, 0)),
+            ("yesterday 6:30 PM", today - DAY + at(18, 30)),
+            ("yesterday noon", today - DAY + at(12, 0)),
+            ("3 Nov 2023", today - 11 * DAY),
+            ("3 NOV 2023", today - 11 * DAY),
+            ("November 3rd, 2023 9:00", today - 11 * DAY + at(9, 0)),
+            ("2023/11/03", today - 11 * DAY),
+            ("3.11.2023", today - 11 * DAY),
+            ("18:00 CET", today + at(17, 0)),
         ] {
             assert_eq!(read(text), Ok(Time(expected)), "{text}");
+        }
+    }
+
+    #[test]
+    fn dates_with_two_meanings_are_rejected() {
+        for text in ["03/11/2023", "3.11.23", "11-03-23", "3 Nov 23", "last", "next friday", "at"] {
+            assert!(read(text).is_err(), "{text}");
         }
     }
 
@@ -466,7 +463,7 @@ mod tests {
         for (text, expected) in texts {
             assert_eq!(read_in_berlin(text), Ok(read(expected).unwrap()), "{text}");
         }
-        for text in ["Tue Nov 14 16:13:20 CST 2023", "2023-11-14 18:00 CEST"] {
+        for text in ["Tue Nov 14 16:13:20 CST 2023", "2023-11-14 18:00 IST"] {
             assert!(read_in_berlin(text).unwrap_err().contains("not your time zone"), "{text}");
         }
     }
@@ -477,7 +474,7 @@ mod tests {
             "",
             "yesterdayish",
             "yesterday 25:00",
-            "yesterday noon",
+            "yesterday evening",
             "mo",
             "24:01",
             "@x",

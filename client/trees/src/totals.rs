@@ -12,7 +12,9 @@ use crate::pages::{self, PageVisitor, PagedDirectory};
 use crate::path::stat_behind_links;
 use crate::run::OperationRun;
 use crate::walk::{self, Entered, Visitor};
-use crate::{About, ClusterPath, Event, Operation, Result, Totals, TreePath, Trees};
+use crate::{
+    About, ClusterPath, Event, HistorySpace, Operation, Result, Thoroughness, Totals, TreePath, Trees,
+};
 
 options! {
     /// Options of [`Trees::totals`].
@@ -20,10 +22,11 @@ options! {
         /// Reports directories down to this many levels below the path. The default is 0, which reports only
         /// the path itself.
         report_depth: u32,
-        /// Includes deleted directories that still contain retained entries. Ignored for a historical view.
+        /// Measures the space that history uses, and includes deleted directories that still contain retained
+        /// entries. Ignored for a historical view.
         with_deleted: bool,
         /// Reads every directory even if a shard is slow. By default, the [stored totals](Usage::is_stored)
-        /// are returned in that case.
+        /// are returned in that case. Also measures a very large history instead of estimating it.
         exact: bool,
         /// Returns the stored totals without querying all shards first. `exact` overrides this.
         stored: bool,
@@ -64,8 +67,15 @@ impl Trees {
                 if view.time().is_unset() {
                     let census = options.census(view.client()).await.about(&path)?;
                     let usage = census.visible_usage(found.inode).await.about(&path)?;
+                    let mut history = HistorySpace::default();
+                    if options.with_deleted {
+                        let thoroughness =
+                            if options.exact { Thoroughness::Exact } else { Thoroughness::Quick };
+                        history = self.history_space(&census, found.inode, usage, thoroughness).await?;
+                    }
+                    let usage = history.applied_to(found.inode, usage);
                     *totals.lock() = Totals::of(usage);
-                    let visitor = ReadTree { run: run.clone(), census, options: options.clone() };
+                    let visitor = ReadTree { run: run.clone(), census, history, options: options.clone() };
                     let root = PagedDirectory::root(found.inode, path, Totals::of(usage));
                     return walk::visit(Arc::new(visitor), vec![root], &run).await;
                 }
@@ -85,6 +95,7 @@ impl Trees {
 struct ReadTree {
     run: OperationRun,
     census: Census,
+    history: HistorySpace,
     options: TotalsOptions,
 }
 
@@ -101,11 +112,12 @@ impl Visitor for ReadTree {
         let children = self.census.visible_children(node.inode).await.about(&node.path)?;
         entered.children.extend(
             children.into_iter().filter(|child| !child.is_deleted || has_past(child.usage)).map(|child| {
+                let usage = self.history.applied_to(child.inode, child.usage);
                 PagedDirectory {
                     path: node.path.join(&child.name),
                     inode: child.inode,
                     depth: node.depth + 1,
-                    state: Totals { is_deleted: child.is_deleted, ..Totals::of(child.usage) },
+                    state: Totals { is_deleted: child.is_deleted, ..Totals::of(usage) },
                 }
             }),
         );

@@ -6,19 +6,22 @@ mod tree;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use eggs_client::{Client, ClientError, Refusal, Replace};
+use eggs_client::{Client, ClientError, Death, Refusal, Replace};
 use eggs_proto::{InodeId, Time};
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 
 use self::search::search;
 use self::tree::{ENTRIES_MAX, UndeleteTarget, UndeleteTree};
 use crate::copy::CopyTree;
-use crate::error::unless_refused;
+use crate::deleted_path::list_deaths;
+use crate::error::{unless_missing, unless_refused};
 use crate::options::options;
 use crate::run::OperationRun;
 use crate::transfer::Transfer;
-use crate::{About, ClusterPath, Error, Hint, Operation, Result, Trees};
+use crate::{About, ClusterPath, Error, Event, FindOptions, Hint, Observer, Operation, Result, Trees};
 
 options! {
     /// Options of [`Trees::undelete`]. All are off by default.
@@ -37,6 +40,10 @@ options! {
         replace: bool,
         /// Copies entries that were moved away back to their old location. Requires [`at`](Self::at).
         copy_moved: bool,
+        /// Also restores the deleted directories above the path, without their other contents. With
+        /// [`to`](Self::to), the entry is taken out of those directories instead. Has no effect with
+        /// [`at`](Self::at).
+        parents: bool,
         /// Reports the same events and refusals, but changes nothing.
         dry_run: bool,
     }
@@ -108,6 +115,40 @@ impl Trees {
             let result = undelete(&run, path, options, &mut undeleted).await;
             run.finish(result, undeleted)
         })
+    }
+}
+
+impl Trees {
+    /// Returns how many files are deleted in and below the directory at `path`, each name counted once. The
+    /// count stops at `limit`.
+    pub fn deleted_files<'a>(&'a self, path: &'a ClusterPath, limit: u64) -> BoxFuture<'a, Result<u64>> {
+        Box::pin(async move {
+            let counter = DeletedFileCounter { count: Arc::default(), limit };
+            let trees = Trees::new(&self.client).observer(counter.clone());
+            let options = FindOptions::new().deleted(true);
+            match trees.find(&self.client.at(Time::ZERO), path, &options).await {
+                Err(failed) if !counter.has_stopped() => Err(failed.into()),
+                _ => Ok(counter.count.load(Relaxed).min(limit)),
+            }
+        })
+    }
+}
+
+#[derive(Clone)]
+struct DeletedFileCounter {
+    count: Arc<AtomicU64>,
+    limit: u64,
+}
+
+impl Observer for DeletedFileCounter {
+    fn event(&self, event: Event<'_>) {
+        if matches!(event, Event::MatchedDeleted { metadata, .. } if !metadata.is_directory()) {
+            self.count.fetch_add(1, Relaxed);
+        }
+    }
+
+    fn has_stopped(&self) -> bool {
+        self.count.load(Relaxed) >= self.limit
     }
 }
 
@@ -220,7 +261,14 @@ async fn undelete_name(tree: &UndeleteTree, path: &ClusterPath, options: &Undele
     let (inode, mut directory, death) = match client.death_of(path, at).await {
         Ok(death) => (death.target, death.directory, Some(death)),
         Err(error) if error.is_not_found() && at.is_unset() => {
-            return Err(not_found(client, path, options, error).await);
+            let Some(death) = death_in_deleted_directory(client, path, options).await? else {
+                return Err(not_found(client, path, options, error).await);
+            };
+            let directory = match options.to {
+                Some(_) => death.directory,
+                None => restore_parents(tree, &path.parent(), death.directory).await?,
+            };
+            (death.target, directory, Some(death))
         }
         Err(error) if error.refusal() == Some(Refusal::NotOwned) && !at.is_unset() => {
             let there = client.resolve_at(path, at).await.about(path)?;
@@ -265,6 +313,48 @@ async fn undelete_name(tree: &UndeleteTree, path: &ClusterPath, options: &Undele
         None
     };
     Ok((tree.one(&death, &node).await?, contents))
+}
+
+/// Returns the latest deletion of `path` in the deleted directories that had its parent's path.
+async fn death_in_deleted_directory(
+    client: &Client,
+    path: &ClusterPath,
+    options: &UndeleteOptions,
+) -> Result<Option<Death>> {
+    if !options.parents || path.is_root() {
+        return Ok(None);
+    }
+    let mut latest: Option<Death> = None;
+    for mut deaths in unless_refused(list_deaths(client, path).await).about(path)?.unwrap_or_default() {
+        while let Some(death) = deaths.next().await.about(path)? {
+            if death.owned && latest.as_ref().is_none_or(|latest| latest.died_at < death.died_at) {
+                latest = Some(death);
+            }
+        }
+    }
+    Ok(latest)
+}
+
+/// Returns the directory at `path`. If there is none, restores the deleted directory `inode` there, and likewise
+/// the directories above it.
+async fn restore_parents(tree: &UndeleteTree, path: &ClusterPath, mut inode: InodeId) -> Result<InodeId> {
+    let client = tree.run.client();
+    let mut missing = Vec::new();
+    let mut above = path.clone();
+    let mut directory = loop {
+        if let Some(found) = unless_missing(client.directory(&above).await).about(&above)? {
+            break found.inode();
+        }
+        let death = client.last_death(inode).await.about(&above)?;
+        inode = death.directory;
+        let parent = above.parent();
+        missing.push((death, std::mem::replace(&mut above, parent)));
+    };
+    for (death, path) in missing.iter().rev() {
+        directory =
+            tree.one(death, &UndeleteTarget { directory, inode: death.target, path: path.into() }).await?;
+    }
+    Ok(directory)
 }
 
 /// Builds an error that explains why there is nothing to undelete at the path.

@@ -24,9 +24,23 @@ pub struct DirectoryUsage {
 }
 
 impl Trees {
-    /// Returns the totals of the directory at `path`, immediately regardless of its size. While a shard is
-    /// slow, the [stored totals](Usage::is_stored) are returned.
+    /// Returns the totals of the directory at `path`, quickly regardless of its size. While a shard is slow, the
+    /// [stored totals](Usage::is_stored) are returned. The space of a very large history is
+    /// [estimated](Usage::is_history_estimated).
     pub fn usage<'a>(&'a self, path: &'a ClusterPath) -> BoxFuture<'a, Result<DirectoryUsage>> {
+        Box::pin(async move {
+            let (directory, census) = self.estimated_usage(path).await?;
+            let usage = self.measured(&census, directory.inode, directory.usage).await?;
+            Ok(DirectoryUsage { usage, ..directory })
+        })
+    }
+
+    /// Like [`Trees::usage`], but does not measure the history. Also returns the census, for
+    /// [`Trees::history_space`].
+    pub fn estimated_usage<'a>(
+        &'a self,
+        path: &'a ClusterPath,
+    ) -> BoxFuture<'a, Result<(DirectoryUsage, Census)>> {
         Box::pin(async move {
             let client = &self.client;
             let (directory, census, map) = tokio::try_join!(
@@ -42,7 +56,7 @@ impl Trees {
             let freed_by = keep_ns
                 .filter(|_| usage.past_files > 0)
                 .map(|keep_ns| Time(usage.deleted_at.0.saturating_add(keep_ns.max(grace_ns))));
-            Ok(DirectoryUsage { inode: directory.inode(), usage, freed_by })
+            Ok((DirectoryUsage { inode: directory.inode(), usage, freed_by }, census))
         })
     }
 
@@ -68,7 +82,10 @@ impl Trees {
                     }
                     usage => usage,
                 };
-                found.push((real.clone(), usage.about(path)?));
+                found.push((
+                    real.clone(),
+                    self.measured_if_limited(&census, inode, usage.about(path)?).await?,
+                ));
             }
             if real.len() <= 1 || found.len() == quotas.len() {
                 return Ok(found);
@@ -85,16 +102,34 @@ impl Trees {
             if self.client.is_limited() {
                 return self.granted_quotas(path).await;
             }
-            Ok(self
-                .quotas_with_inodes(path)
-                .await?
-                .into_iter()
-                .map(|(path, _, usage)| (path, usage))
-                .collect())
+            self.measured_quotas(path).await
         })
     }
 
-    /// Like `quotas`, but includes the inodes. The client must be allowed to read the whole tree.
+    async fn measured_quotas(&self, path: &ClusterPath) -> Result<Vec<(TreePath, Usage)>> {
+        let quotas = self.quotas_with_inodes(path).await?;
+        let has_limit =
+            quotas.iter().any(|(_, _, usage)| usage.limits.history_bytes.is_some() && !usage.is_stored);
+        let patience = if has_limit { Census::PATIENCE } else { Duration::ZERO };
+        let census = self.client.census_within(patience).await.about(path)?;
+        let mut measured = Vec::new();
+        for (path, inode, usage) in quotas {
+            measured.push((path, self.measured_if_limited(&census, inode, usage).await?));
+        }
+        Ok(measured)
+    }
+
+    /// Measures the history of a directory if its quota limits the history.
+    async fn measured_if_limited(&self, census: &Census, directory: InodeId, usage: Usage) -> Result<Usage> {
+        if usage.limits.history_bytes.is_some() {
+            self.measured(census, directory, usage).await
+        } else {
+            Ok(usage)
+        }
+    }
+
+    /// Like `quotas`, but includes the inodes, and does not measure history. The client must be allowed to read
+    /// the whole tree.
     #[doc(hidden)]
     pub fn quotas_with_inodes<'a>(
         &'a self,
@@ -135,8 +170,8 @@ impl Trees {
         let mut found = BTreeMap::new();
         for top in tops.iter().filter(|top| top.is_within(&real)) {
             found.extend(self.quotas_over(top).await?);
-            let below = self.quotas_with_inodes(top).await?.into_iter();
-            found.extend(below.map(|(path, _, usage)| (path.to_bytes(), usage)));
+            let below = self.measured_quotas(top).await?.into_iter();
+            found.extend(below.map(|(path, usage)| (path.to_bytes(), usage)));
         }
         // Drop the quotas above `path`, which have shorter paths.
         found.retain(|path, _| path.len() >= real.as_bytes().len());

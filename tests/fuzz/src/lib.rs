@@ -26,6 +26,7 @@ mod leaf;
 mod policy_text;
 #[path = "../../../client/trees/src/sizes.rs"]
 mod sizes;
+#[expect(dead_code, reason = "the rest of the file parses nothing")]
 #[path = "../../../client/trees/src/times/durations.rs"]
 mod times;
 

@@ -19,6 +19,8 @@ options! {
         /// Removes destination entries that the source does not have, after everything has been copied.
         /// Nothing is removed if part of the source could not be read or copied, or if the source is empty.
         delete: bool,
+        /// Lets [`delete`](Self::delete) remove everything if the source is empty.
+        allow_empty_source: bool,
         /// Compares the checksums of files of the same size, not their modification times. Also reads the
         /// files of a destination in the cluster, to find damage that the cluster does not know yet.
         checksum: bool,

@@ -3,11 +3,10 @@
 
 use std::time::Duration;
 
-/// Parses numbers with units, as in `2h 30min` or `6mo`. `m` is minutes.
+/// Parses numbers with units, as in `2h 30min`, `6mo` or `2 Weeks`. Units may have any case, except that `m` is
+/// minutes and `M` is months.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let words = text.as_bytes().chunk_by(|one, next| one.is_ascii_alphabetic() == next.is_ascii_alphabetic());
-    let known = words.flat_map(|word| if matches!(word, b"mo" | b"mos") { b"months" } else { word });
-    let text = known.copied().collect::<Vec<_>>();
+    let text = words(text).flat_map(known_spelling).collect::<Vec<_>>();
     // humantime 2.4 panics if the terms add up to exactly 2^64 seconds, so pass it one term at a time.
     let terms =
         text.trim_ascii_end().chunk_by(|one, next| !one.is_ascii_alphabetic() || next.is_ascii_alphabetic());
@@ -18,6 +17,27 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
         sum = Some(term.checked_add(sum.unwrap_or_default()).ok_or("the duration is too long")?);
     }
     sum.ok_or_else(|| humantime::DurationError::Empty.to_string())
+}
+
+/// Returns whether a duration has no other unit than `m`, which some people read as months.
+pub fn has_only_bare_minutes(text: &str) -> bool {
+    let mut units =
+        words(text).filter(|word| word[0].is_ascii_alphabetic() && !word.eq_ignore_ascii_case(b"ago"));
+    units.next() == Some(b"m") && units.next().is_none()
+}
+
+/// Splits a text into runs of letters and runs of other characters.
+fn words(text: &str) -> impl Iterator<Item = &[u8]> {
+    text.as_bytes().chunk_by(|one, next| one.is_ascii_alphabetic() == next.is_ascii_alphabetic())
+}
+
+/// Returns the spelling of a unit that humantime knows.
+fn known_spelling(word: &[u8]) -> Vec<u8> {
+    match &word.to_ascii_lowercase()[..] {
+        _ if word == b"M" => word.to_vec(),
+        b"mo" | b"mos" => b"months".to_vec(),
+        lower => lower.to_vec(),
+    }
 }
 
 /// Formats a duration so that [`parse_duration`] reads it back, using a single unit if possible: `30d`,
@@ -36,6 +56,19 @@ pub fn duration_text(time: Duration) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn units_may_have_any_case_except_for_minutes_and_months() {
+        for (typed, usual) in
+            [("30D", "30d"), ("1Y", "1y"), ("2 Weeks", "14d"), ("6MO", "6mo"), ("6M", "6mo")]
+        {
+            assert_eq!(parse_duration(typed), parse_duration(usual), "{typed}");
+            assert!(parse_duration(typed).is_ok(), "{typed}");
+        }
+        assert_eq!(parse_duration("1H30Min"), Ok(Duration::from_mins(90)));
+        let texts = ["6m", "6 m ago", "6min", "6M", "6ms", "2h30m", ""];
+        assert_eq!(texts.map(has_only_bare_minutes), [true, true, false, false, false, false, false]);
+    }
 
     #[test]
     fn terms_are_added_until_they_overflow() {

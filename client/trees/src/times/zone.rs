@@ -5,13 +5,35 @@ use jiff::civil::DateTime;
 use jiff::fmt::temporal::Pieces;
 use jiff::tz::TimeZone;
 
+/// The abbreviations that only one zone in the time zone database uses today, with their offsets in hours.
+const UNAMBIGUOUS: [(&str, i8); 18] = [
+    ("WET", 0),
+    ("WEST", 1),
+    ("CET", 1),
+    ("CEST", 2),
+    ("EET", 2),
+    ("EEST", 3),
+    ("MSK", 3),
+    ("JST", 9),
+    ("KST", 9),
+    ("AEST", 10),
+    ("AEDT", 11),
+    ("NZST", 12),
+    ("NZDT", 13),
+    ("EDT", -4),
+    ("EST", -5),
+    ("MDT", -6),
+    ("MST", -7),
+    ("PDT", -7),
+];
+
 #[derive(Debug, Clone, PartialEq)]
 pub enum Zone {
     /// No zone was given.
     Local,
     Named(TimeZone),
     /// A time zone abbreviation, as `date` prints it. Abbreviations such as `CST` and `IST` are ambiguous, so
-    /// one is accepted only if it matches the user's own zone.
+    /// those are accepted only if they match the user's own zone.
     Abbreviated(String),
 }
 
@@ -61,7 +83,12 @@ impl Zone {
         // When clocks are set back, an hour occurs twice, and the zone abbreviation determines which
         // occurrence is meant.
         let mut both = [both.earlier(), both.later()].into_iter().flatten();
-        both.find(|&at| local.to_offset_info(at).abbreviation() == name).ok_or_else(|| {
+        let own = both.find(|&at| local.to_offset_info(at).abbreviation() == name);
+        let unambiguous = || {
+            let (_, hours) = UNAMBIGUOUS.into_iter().find(|(known, _)| known == name)?;
+            jiff::tz::offset(hours).to_timestamp(date).ok()
+        };
+        own.or_else(unambiguous).ok_or_else(|| {
             format!("uses {name}, which is not your time zone at that time; write the zone as in +0100 or Europe/Berlin")
         })
     }
