@@ -146,6 +146,18 @@ tests:
       - { alertname: EggsLittleRoom, eval_time: 21m }
   - interval: 1m
     input_series:
+      - { series: 'eggs_shuckle_findings{finding="filling_up"}', values: 0x9 1x60 0x9 }
+      - { series: 'eggs_shuckle_findings{finding="single_replica"}', values: 1x80 }
+    alert_rule_test:
+      - { alertname: EggsFillingUp, eval_time: 69m }
+      - alertname: EggsFillingUp
+        eval_time: 70m
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations: { summary: "The disks will be full within a week: `eggsctl doctor` says what uses the space" }
+      - { alertname: EggsFillingUp, eval_time: 71m }
+  - interval: 1m
+    input_series:
       - { series: 'eggs_shuckle_findings{finding="low_parity"}', values: 0x9 1x360 0x9 }
       - { series: 'eggs_shuckle_findings{finding="single_replica"}', values: 1x380 }
     alert_rule_test:

@@ -1,5 +1,5 @@
 //! Monitors quotas: reports the nearly full ones in the heartbeat, and enforces history limits. Also reports
-//! the directories that store files without parity.
+//! the directories that store files without parity, and what to do when the disks fill up.
 //!
 //! Only the chosen janitor does this, and only after a shard has logged something, so an idle cluster stays
 //! asleep.
@@ -7,11 +7,11 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use eggs_client::{ClientError, Usage};
+use eggs_client::{ClientError, HistoryRange, Usage};
 use eggs_janitor_core::limits::nearly_full;
 use eggs_proto::limits::{LEVEL_0_4_0, LEVEL_TOTALS, SHARDS};
 use eggs_proto::{InodeId, ShardId, Time, pb};
-use eggs_trees::{ClusterPath, TreePath, Trees};
+use eggs_trees::{ClusterPath, TreePath, Trees, is_space_short};
 
 use crate::collect::limit;
 use crate::context::JanitorContext;
@@ -25,6 +25,10 @@ const PAUSE_FACTOR: u32 = 4;
 const COUNTS_PER_GRACE: u64 = 4;
 /// The search for policies without parity queries all shards, so it runs at most once in this many rounds.
 const ROUNDS_PER_SEARCH: u32 = 6;
+/// The janitor warns this long before the disks will be full.
+const WARNING_TIME: Duration = Duration::from_hours(7 * 24);
+/// Interval for reading the forecast, which changes slowly.
+const FORECAST_INTERVAL: Duration = Duration::from_mins(10);
 
 pub(crate) async fn run(context: &JanitorContext) {
     let mut watch = QuotaMonitor::default();
@@ -58,6 +62,9 @@ struct QuotaMonitor {
     /// The sum of the shards' log indexes before the last search for policies without parity.
     searched: Option<u64>,
     rounds_until_search: u32,
+    forecast_read_at: Option<Instant>,
+    /// The sum of the shards' log indexes before the last advice on free space.
+    advised: Option<u64>,
 }
 
 impl QuotaMonitor {
@@ -68,11 +75,39 @@ impl QuotaMonitor {
         let shards = map.groups.iter().filter(|place| place.group < u32::from(SHARDS));
         let logged = shards.map(|place| place.applied_index).fold(0, u64::wrapping_add);
         let now = context.now();
+        if let Err(error) = self.look_at_space(context, &map, logged).await {
+            tracing::debug!(%error, "cannot find out what uses the space");
+        }
         let is_due = context.collects() && self.histories.values().any(|counted| counted.again_at <= now);
         if is_due || self.logged != Some(logged) {
             self.logged = self.look_at_quotas(context).await?.then_some(logged);
         }
         self.look_at_parity(context, &map, logged).await.map_err(about_cluster)
+    }
+
+    /// Reports when the disks will be full, and how to free space while it is short.
+    async fn look_at_space(
+        &mut self,
+        context: &JanitorContext,
+        map: &pb::ClusterMapReply,
+        logged: u64,
+    ) -> eggs_trees::Result {
+        if self.forecast_read_at.is_none_or(|at| at.elapsed() >= FORECAST_INTERVAL) {
+            self.forecast_read_at = Some(Instant::now());
+            let history = context.client.cluster_history(HistoryRange::Month).await.map_err(about_cluster)?;
+            let full_in =
+                history.forecast.and_then(|forecast| forecast.full_in).filter(|&time| time < WARNING_TIME);
+            context.limits.lock().full_in_seconds = full_in.map(|time| time.as_secs());
+        }
+        if !is_space_short(map) && context.limits.lock().full_in_seconds.is_none() {
+            self.advised = None;
+            context.limits.lock().space_advice = None;
+        } else if self.advised != Some(logged) {
+            let advice = Trees::new(&context.client).space_advice(&ClusterPath::root()).await?;
+            context.limits.lock().space_advice = advice;
+            self.advised = Some(logged);
+        }
+        Ok(())
     }
 
     /// Checks the quotas. Returns whether all history limits were handled.

@@ -89,7 +89,8 @@ impl<'a> Doctor<'a> {
 
     async fn diagnose(self) -> Result<Diagnosis> {
         let client = self.client;
-        let map = heard_map(client).await?;
+        let mut map = heard_map(client).await?;
+        eggs_trees::Trees::new(client).renew_space_advice(&mut map).await;
         // Skip the queries if the root's shard has no leader: it would not reply, and other findings already
         // report it.
         let root = u32::from(InodeId::ROOT.shard().0);

@@ -92,6 +92,11 @@ spec:
           for: 10m
           labels: { severity: warning }
           annotations: { summary: "Space is running out: {{ $value | humanize1024 }}B more can be stored" }
+        - alert: EggsFillingUp
+          expr: max by (eggsfs_cluster) (eggs_shuckle_findings{finding="filling_up"}) > 0
+          for: 1h
+          labels: { severity: warning }
+          annotations: { summary: "The disks will be full within a week: `eggsctl doctor` says what uses the space" }
         - alert: EggsLowParity
           expr: max by (eggsfs_cluster) (eggs_shuckle_findings{finding="low_parity"}) > 0
           for: 6h

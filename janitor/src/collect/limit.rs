@@ -7,9 +7,11 @@ use std::time::Instant;
 use eggs_client::upkeep::ClaimFinder;
 use eggs_client::{Census, ClientError};
 use eggs_janitor_core::collect::{Sum, Visit};
-use eggs_janitor_core::limits::HistoryTally;
+use eggs_janitor_core::history_space::{SharedHistory, is_shared};
+use eggs_janitor_core::limits::{HistoryTally, Removability};
 use eggs_janitor_core::needs::history_limit::RetentionCutoff;
 use eggs_proto::{InodeId, Time};
+use parking_lot::Mutex;
 
 use super::DIRECTORIES;
 use super::pace::{effort, rest};
@@ -19,11 +21,13 @@ use crate::context::JanitorContext;
 /// Maximum number of directories in one count (JA-5). The history of further directories is neither counted
 /// nor removed.
 const COUNTED_MAX: usize = 1 << 20;
+/// Maximum number of files with shared data in one count (JA-5). Further ones count with their own spans.
+const SHARED_MAX: usize = 1 << 20;
 
 /// Removes the history below `top` that exceeds `bytes`. Returns how many bytes of history cannot be removed
 /// to meet the limit.
 pub(crate) async fn enforce(context: &JanitorContext, top: InodeId, bytes: u64) -> Result<u64, ClientError> {
-    let HistoryLimitCount { history, oldest } = HistoryLimitCount::of(context, top).await?;
+    let HistoryLimitCount { history, oldest, .. } = HistoryLimitCount::of(context, top).await?;
     let usage = context.client.census_within(Census::PATIENCE).await?.usage(top).await?;
     let Some(until) = history.cut(bytes, usage.past_bytes) else { return Ok(history.fixed_bytes()) };
     let due_until = until.min(Time(context.now().0.saturating_sub(context.grace_ns())));
@@ -49,6 +53,8 @@ pub(crate) async fn enforce(context: &JanitorContext, top: InodeId, bytes: u64) 
 
 struct HistoryLimitCount {
     history: HistoryTally,
+    /// The files that share data. They are added to `history` at the end of the count.
+    shared: Mutex<SharedHistory<Removability>>,
     /// Each directory that the count has reached, with the oldest deletion time among its entries that may be
     /// removed to meet the limit. This also keeps a moved directory from being counted twice.
     oldest: BTreeMap<InodeId, Time>,
@@ -60,7 +66,11 @@ impl HistoryLimitCount {
         let round = CollectionRound::read(context, context.maintenance_share()).await?;
         let census = context.client.census_within(Census::PATIENCE).await?;
         let mut known = PlacesCache::new();
-        let mut count = HistoryLimitCount { history: HistoryTally::at(round.now), oldest: BTreeMap::new() };
+        let mut count = HistoryLimitCount {
+            history: HistoryTally::at(round.now),
+            shared: Mutex::default(),
+            oldest: BTreeMap::new(),
+        };
         let mut waiting = vec![top];
         while let Some(directory) = waiting.pop() {
             let upcoming = &waiting[waiting.len().saturating_sub(PLACES_TOGETHER - 1)..];
@@ -86,6 +96,8 @@ impl HistoryLimitCount {
                 }
             }
         }
+        context.upkeep.find_lenders(&count.shared).await?;
+        count.history.add_shared(std::mem::take(count.shared.get_mut()));
         Ok(count)
     }
 
@@ -102,12 +114,32 @@ impl HistoryLimitCount {
             let began = Instant::now();
             let page = entries.next_page(effort(context).page_entries(1)).await?;
             let is_last = page.is_none();
-            let judged = match page {
+            let judged: Vec<_> = match page {
                 Some(page) => page.into_iter().flat_map(|entry| visit.entry(entry)).collect(),
                 None => visit.end(),
             };
+            let owned =
+                judged.iter().filter(|(entry, _)| entry.owned).map(|(entry, _)| InodeId(entry.target));
+            let files = owned.filter(|file| file.is_file() && !file.is_link()).collect();
+            let mut sharing = context.upkeep.sharing(files).await?;
             for (entry, verdict) in judged {
-                if self.history.add(&entry, &verdict, visit.rule(), entered_at) {
+                let target = InodeId(entry.target);
+                let file = match entry.owned {
+                    true if target.is_link() => context.upkeep.deleted_version(target).await?,
+                    true => sharing.remove(&target),
+                    false => None,
+                };
+                let shared = self.shared.get_mut();
+                let is_removable = match file.filter(|file| is_shared(file) && shared.weight() < SHARED_MAX) {
+                    Some(file) => {
+                        let removability =
+                            self.history.removability(&entry, &verdict, visit.rule(), entered_at);
+                        shared.add(file, removability);
+                        removability.is_some_and(|removability| !removability.is_fixed())
+                    }
+                    None => self.history.add(&entry, &verdict, visit.rule(), entered_at),
+                };
+                if is_removable {
                     *oldest = Time(entry.died_at).min(*oldest);
                 }
             }

@@ -97,6 +97,7 @@ pub const KINDS: &[Kind] = &[
     Kind::DiskUnverified,
     Kind::DiskNeeded,
     Kind::ParityOffered,
+    Kind::FillingUp,
 ];
 
 /// How urgent a finding is. The most urgent sorts first.

@@ -134,6 +134,8 @@ pub enum Kind {
     ParityOffered,
     /// The cluster rejects the login of a mount on the machine running the check.
     LoginRejected,
+    /// The disks will be full within a week if they keep filling at the current rate.
+    FillingUp,
 }
 
 impl Kind {

@@ -12,6 +12,8 @@ use eggs_proto::{GroupId, InodeId, RegistryError, ServiceError, flags, names, pb
 
 use crate::schema::{kind_name, kind_of};
 
+/// Maximum size of the janitor's advice on free space, which names a few short paths.
+const SPACE_ADVICE_BYTES_MAX: usize = 64 << 10;
 /// Maximum length of a `host:port` address.
 pub const ADDRESS_BYTES_MAX: usize = 256;
 /// Maximum number of disks on one host.
@@ -270,6 +272,9 @@ pub fn register_janitor(op: &pb::RegisterJanitor) -> Check {
     }
     if let Some(limits) = &op.limits {
         [&limits.nearly_full, &limits.without_parity].into_iter().flatten().try_for_each(counted_paths)?;
+        if let Some(pb::SpaceAdvice { cause, advice, command }) = &limits.space_advice {
+            at_most(SPACE_ADVICE_BYTES_MAX, "bytes of advice", cause.len() + advice.len() + command.len())?;
+        }
     }
     if let Some(backups) = &op.backups {
         at_most(BACKUP_PLACES_MAX, "places of backups", backups.places.len())?;

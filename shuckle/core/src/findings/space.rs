@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use eggs_proto::policy::{self, class_name};
-use eggs_proto::text::{size, thousands};
+use eggs_proto::text::{period, size, thousands};
 use eggs_proto::{flags, pb};
 use eggs_rules::hardware::{LayoutShortage, Storable};
 
@@ -12,12 +12,22 @@ use crate::{Capacity, Kind, State, away};
 
 /// A storage class is nearly full if less than `1 / NEARLY_FULL_PARTS` of its space is free.
 const NEARLY_FULL_PARTS: u64 = 10;
+const GENERAL_COMMAND: &str = "eggsctl du --past -h -d 1 /";
+const GENERAL_ADVICE: &str = "add disks, or delete files and then remove them permanently with `eggsctl purge`; `eggsctl du --past -h -d 1 /` shows what uses the space";
 const WRITES_FAIL: &str = "writes fail when the disks are full";
 
 pub(super) fn find(map: &pb::ClusterMapReply) -> Vec<Finding> {
     let classes = Capacity::by_class(map);
     let mut full = classes.iter().filter_map(|(&class, space)| nearly_full(class, space)).collect::<Vec<_>>();
     full.extend(little_storable(map).filter(|found| found.kind == Kind::Full || full.is_empty()));
+    let report = map.janitor.as_ref().and_then(|janitor| janitor.limits.as_ref());
+    if full.is_empty() {
+        full.extend(report.and_then(|report| report.full_in_seconds).map(filling_up));
+    }
+    if let Some(advice) = report.and_then(|report| report.space_advice.as_ref()) {
+        let lack_space = full.iter_mut().filter(|finding| finding.advice == GENERAL_ADVICE);
+        lack_space.for_each(|finding| advise(finding, advice));
+    }
     // List the block-limit finding first, because disks near their block limit also report less free space.
     block_limit(map).into_iter().chain(full).chain(metadata_full(map)).collect()
 }
@@ -99,9 +109,20 @@ fn too_few_disks(map: &pb::ClusterMapReply, needed: u32, alive: u32) -> Option<F
 }
 
 fn lacks_room(kind: Kind, text: String) -> Finding {
-    let command = "eggsctl purge PATH --older-than 7d";
-    let advice = format!("add disks, or remove deleted files permanently: `{command}`");
-    Finding::degraded(kind, text, advice).with_command(command)
+    Finding::degraded(kind, text, GENERAL_ADVICE).with_command(GENERAL_COMMAND)
+}
+
+/// Warns days before the disks are nearly full. The cluster still counts as healthy.
+fn filling_up(seconds: u64) -> Finding {
+    let text = format!("at the current rate, the disks will be full in {}", period(seconds));
+    lacks_room(Kind::FillingUp, text).degrading_only_if(false).with_next(WRITES_FAIL)
+}
+
+/// Replaces the general advice of a finding with one that names the cause.
+fn advise(finding: &mut Finding, advice: &pb::SpaceAdvice) {
+    finding.text = format!("{}; {}", finding.text, advice.cause);
+    finding.advice = format!("add disks, or {}", advice.advice);
+    finding.command = Some(advice.command.clone());
 }
 
 /// Reports full metadata disks. A full store also reports its own problem, which is what degrades the

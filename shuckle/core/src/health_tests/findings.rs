@@ -234,6 +234,12 @@ const FAULTS: &[Fault] = &[
         lost_directories(map).of_access_keys = pb::CountedPaths::of(["/k"; 12]);
     }),
     (Kind::DirectoryLost, Healthy, "h:/m", |map| map.lost_mounts = pb::CountedPaths::of(["h:/m"])),
+    (Kind::FillingUp, Healthy, "the disks will be full in 5 days; history uses 9 TiB", |map| {
+        let [cause, advice, command] =
+            ["history uses 9 TiB", "run `eggsctl purge /a`", "eggsctl purge /a"].map(String::from);
+        limits(map).full_in_seconds = Some(5 * 24 * 3600);
+        limits(map).space_advice = Some(pb::SpaceAdvice { cause, advice, command });
+    }),
     (Kind::QuotaNearlyFull, Healthy, "1 quota is nearly full: /q", |map| {
         limits(map).nearly_full = pb::CountedPaths::of(["/q"]);
     }),
