@@ -230,6 +230,7 @@ impl RunningMount {
                 if needs_logging(failure.errno()) {
                     let request = &question.request;
                     mount.error_log.note(request.about().0, &mount.path_of(request), &failure);
+                    mount.explain_lack_of_space(failure.errno());
                 }
                 failure.errno()
             });

@@ -80,6 +80,11 @@ impl S3Access for GatewayAccessCheck {
             return Err(s3_error!(AccessDenied, "this gateway allows listing only for signed requests"));
         }
         let caller = permitted(&self.callers, &signer, operation).await?;
+        let is_presigned =
+            query.iter().any(|(name, _)| name == "X-Amz-Credential" || name == "AWSAccessKeyId");
+        if signer.id != ANONYMOUS && form.is_none() && !is_presigned {
+            let _ = exchange.key_holder.set(Arc::clone(&caller));
+        }
         if let (Some(page), Some(bucket)) = (&exchange.page, bucket) {
             page.obey_rules(&caller, bucket, form).await?;
         }

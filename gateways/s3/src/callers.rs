@@ -19,6 +19,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 use crate::error::InS3 as _;
+use crate::full::RecentSpaceAdvice;
 use crate::root_key::InstalledRootKey;
 use crate::signature::Signer;
 
@@ -52,6 +53,7 @@ pub struct Caller {
     pub root: Directory,
     /// The time since which the key's path has led to `root`. Unset for `/`, and if the path leads elsewhere.
     pub rooted_at: Time,
+    pub space_advice: RecentSpaceAdvice,
 }
 
 impl Caller {
@@ -190,7 +192,13 @@ impl Callers {
             root => root.s3(),
         }?;
         let rooted_at = rooted_at(&client, &key.key).await?;
-        Ok(Arc::clone(known.caller.insert(Arc::new(Caller { key, client, root, rooted_at }))))
+        Ok(Arc::clone(known.caller.insert(Arc::new(Caller {
+            key,
+            client,
+            root,
+            rooted_at,
+            space_advice: RecentSpaceAdvice::default(),
+        }))))
     }
 
     /// Creates a client for the key's user. The client appears in `eggsctl top`.

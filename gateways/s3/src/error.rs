@@ -60,7 +60,7 @@ pub fn failed(error: ClientError) -> S3Error {
     };
     if error.is_full() {
         // S3 has no error code for a full cluster. SDKs do not retry a request after this status.
-        let mut full = with_code("InsufficientStorage", "the cluster is full".to_owned());
+        let mut full = with_code("InsufficientStorage", crate::full::MESSAGE.to_owned());
         full.set_status_code(StatusCode::INSUFFICIENT_STORAGE);
         return full;
     }

@@ -177,6 +177,9 @@ impl S3RequestHandler {
         }
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let operation = *exchange.operation.get().unwrap_or(&"other");
+        if response.status() == StatusCode::INSUFFICIENT_STORAGE {
+            crate::full::add_advice(&mut response, exchange.key_holder.get().map(Arc::as_ref)).await;
+        }
         fix_response(&mut response, &exchange, id);
         self.origins.share(exchange.page.as_ref(), response.headers_mut());
         let status = response.status().as_u16();

@@ -44,6 +44,7 @@ mod cors;
 mod error;
 mod exchange;
 mod form;
+mod full;
 mod handler;
 mod operations;
 mod public;

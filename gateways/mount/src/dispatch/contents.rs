@@ -117,6 +117,7 @@ impl RunningMount {
                 }
             };
             if let Err(errno) = answer {
+                mount.explain_lack_of_space(errno);
                 match path {
                     // Many programs ignore the result of close(2), so log the error whatever its cause.
                     Some(path) => mount.error_log.note(what, &path, io::Error::from_raw_os_error(errno.0)),
@@ -144,6 +145,7 @@ impl RunningMount {
     pub fn log_error(&self, what: &str, node: NodeId, errno: Errno) {
         if needs_logging(errno) {
             self.error_log.note(what, &self.path(node), io::Error::from_raw_os_error(errno.0));
+            self.explain_lack_of_space(errno);
         }
     }
 

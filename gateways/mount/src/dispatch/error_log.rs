@@ -3,10 +3,17 @@
 use std::fmt;
 use std::time::{Duration, Instant};
 
+use eggs_mount_core::Errno;
+use eggs_trees::{ClusterPath, Trees};
 use parking_lot::Mutex;
+
+use super::RunningMount;
 
 /// Minimum time between two logged errors.
 const LOG_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Minimum time between two explanations of a full cluster.
+const ADVICE_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Records a mount's errors, other than ordinary refusals.
 #[derive(Debug, Default)]
@@ -18,6 +25,28 @@ struct ErrorLogState {
     last: Option<String>,
     logged_at: Option<Instant>,
     not_logged: u64,
+    advised_at: Option<Instant>,
+}
+
+impl RunningMount {
+    /// Logs what fills the cluster and how to free space, if a request has failed for lack of space.
+    pub fn explain_lack_of_space(&self, errno: Errno) {
+        if errno != Errno::NOSPC {
+            return;
+        }
+        let mut state = self.error_log.0.lock();
+        if state.advised_at.is_some_and(|advised| advised.elapsed() < ADVICE_INTERVAL) {
+            return;
+        }
+        state.advised_at = Some(Instant::now());
+        drop(state);
+        let trees = Trees::new(&self.cluster.client);
+        self.runtime.spawn(async move {
+            if let Some(advice) = trees.full_cluster_advice(&ClusterPath::root()).await {
+                tracing::warn!("a write has failed for lack of space: {advice}");
+            }
+        });
+    }
 }
 
 impl ErrorLog {

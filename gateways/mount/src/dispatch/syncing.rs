@@ -101,6 +101,7 @@ impl RunningMount {
             tracing::error!(%path, %error, is_buried = buried_as.is_some(), "a queued change was rejected");
             self.error_log.note("queued change", &path, &error);
             let errno = errno(&error);
+            self.explain_lack_of_space(errno);
             late.unreported = Some(if errno == Errno::NOSPC { errno } else { Errno::IO });
             if let Some(name) = buried_as {
                 let below = self.names().path_at(&NameInDir { directory: buried_in, name });
