@@ -12,6 +12,7 @@ use crate::commands;
 use crate::context::CommandContext;
 use crate::failure::Outcome;
 use crate::global::Global;
+use crate::moment;
 
 /// EggsFS: a filesystem spread over many disks.
 ///
@@ -39,6 +40,12 @@ pub struct EggsctlCli {
 /// command.
 pub fn parse(mut arguments: Vec<OsString>) -> Result<EggsctlCli, (&'static str, ConfigError)> {
     let cli = short_help::try_parse(&arguments).unwrap_or_else(|error| error.exit());
+    if arguments.iter().any(|argument| moment::bare_minutes(argument).is_some()) {
+        let command = EggsctlCli::command();
+        if let Ok(given) = command.clone().try_get_matches_from(&arguments) {
+            moment::note_minutes(&command, &given);
+        }
+    }
     let (name, prefix) = match &cli.command {
         Command::Mount(mount) if mount.is_typed() => ("mount", "EGGS_MOUNT_"),
         Command::Up(up) if up.is_typed() => ("up", "EGGS_UP_"),
@@ -275,7 +282,6 @@ mod tests {
             &["user", "add", "ann", "--role", "daemon"],
             &["drain", "a", "--undo", "--no-wait", "b"],
             &["undelete"],
-            &["undelete", "/a", "/b"],
             &["undelete", "/a", "--to", "relative"],
             &["policy", "set", "/a"],
             &["policy", "set", "/a", "span=64M:4-2"],
@@ -289,7 +295,6 @@ mod tests {
             &["verify"],
             &["purge"],
             &["purge", "/a", "--older-than", "1d", "--before", "now"],
-            &["ls", "--deleted", "-R", "/"],
             &["disk"],
             &["disk", "drain"],
             &["disk", "drain", "a", "--undo", "--wait"],

@@ -115,7 +115,7 @@ async fn run(command: Command, context: &CommandContext) -> u8 {
     let code = outcome.map_or_else(|failure| report(&failure, context.out.command), |()| DONE);
     output::take_bar();
     if failure::is_cluster_full() {
-        context.out.remark(commands::gc::ADVICE);
+        tables::explain_history(context).await;
         tables::explain_unfinished(context).await;
     }
     context.explain_refusal();

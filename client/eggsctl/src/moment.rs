@@ -1,7 +1,9 @@
 //! Times and moments on the command line: the library's parsers, with warnings about numbers without a unit.
 
+use std::ffi::OsStr;
 use std::time::{Duration, Instant, SystemTime};
 
+use clap::{ArgMatches, Command};
 use eggs_client::View;
 use eggs_trees::moment::created_later;
 use eggs_trees::path::quoted;
@@ -9,7 +11,7 @@ use eggs_trees::times::{self, Typed, typed_duration};
 use eggs_trees::{ClusterPath, Moment};
 
 use crate::failure::{CommandFailure, Outcome, note_created_later};
-use crate::stderr::warn;
+use crate::stderr::{complain, warn};
 
 /// Time after which a command stops checking further paths for whether they were created after `--at`.
 const EXPLAINING_MAX: Duration = Duration::from_secs(1);
@@ -24,6 +26,40 @@ fn warn_of_number(time: &Typed) {
             "{number} has no unit, so it means {number} nanoseconds after the year 1970 began; write 30s or 30d for a time ago, or \
              @{number} for seconds since 1970"
         ));
+    }
+}
+
+/// The value names of the arguments that take durations.
+const DURATION_ARGUMENTS: [&str; 5] = ["TIME", "AGE", "DURATION", "WHEN", "POLICY"];
+
+/// Returns the duration in `6m` or `keep=6m`, if its only unit is `m`.
+pub fn bare_minutes(argument: &OsStr) -> Option<&str> {
+    let value = argument.to_str()?.rsplit('=').next()?;
+    let duration = value.strip_suffix("ago").unwrap_or(value).trim();
+    (times::has_only_bare_minutes(duration) && times::parse_duration(duration).is_ok()).then_some(duration)
+}
+
+/// Says that `6m` was read as minutes wherever it was `given` as a duration, because it could mean months.
+pub fn note_minutes(command: &Command, given: &ArgMatches) {
+    for argument in command.get_arguments().filter(|argument| !argument.is_global_set()) {
+        let id = argument.get_id().as_str();
+        let mut names = argument.get_value_names().into_iter().flatten();
+        let is_typed = given.value_source(id) == Some(clap::parser::ValueSource::CommandLine);
+        if !is_typed || !names.any(|name| DURATION_ARGUMENTS.contains(&name.as_str())) {
+            continue;
+        }
+        for duration in given.get_raw(id).into_iter().flatten().filter_map(bare_minutes) {
+            let number = duration.trim_end_matches(['m', ' ']);
+            let unit = if number == "1" { "minute" } else { "minutes" };
+            complain(&format!(
+                "eggsctl: note: {duration} means {number} {unit}; write {number}mo for months"
+            ));
+        }
+    }
+    if let Some((name, given)) = given.subcommand()
+        && let Some(command) = command.find_subcommand(name)
+    {
+        note_minutes(command, given);
     }
 }
 
@@ -136,8 +172,7 @@ mod tests {
     fn lifetime_accepts_duration_or_date() {
         assert_eq!(typed_lifetime("2h"), Ok(Duration::from_secs(7200)));
         assert!(typed_lifetime("2200-06-30").unwrap() > AHEAD_MAX);
-        for (text, words) in
-            [("2001-06-30", "not in the future"), ("0s", "zero"), ("30.6.2027", "2027-06-30")]
+        for (text, words) in [("2001-06-30", "not in the future"), ("0s", "zero"), ("6/7/2027", "2027-06-30")]
         {
             assert!(typed_lifetime(text).unwrap_err().contains(words), "{text}");
         }

@@ -68,6 +68,14 @@ pub fn close_advice(shuckle: &[String]) -> String {
     format!("{OPEN}. `{}` closes it", close_command(shuckle))
 }
 
+/// Prints how to free space after the cluster has rejected a write because it is full.
+pub async fn explain_history(context: &CommandContext) {
+    const GENERAL: &str = "deleted files use space until garbage collection (`eggsctl gc status`); `eggsctl purge` removes them immediately";
+    let Ok(trees) = context.trees().await else { return };
+    let advice = trees.full_cluster_advice(&eggs_trees::ClusterPath::root()).await;
+    context.out.remark(advice.as_deref().unwrap_or(GENERAL));
+}
+
 /// Prints which unfinished files take up space. Called after a request was rejected for lack of space.
 pub async fn explain_unfinished(context: &CommandContext) {
     let Ok(trees) = context.trees().await else { return };

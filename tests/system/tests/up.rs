@@ -28,5 +28,6 @@ mod snapshots;
 mod sync;
 mod together;
 mod totals;
+mod trash;
 mod verify;
 mod watch;

@@ -8,10 +8,11 @@ use eggs_proto::BlockServiceId;
 use eggs_proto::Time;
 use eggs_proto::pb::BlockServiceInfo;
 use eggs_report::{CanStore, ClassSpace, Collection, Disk, heard_map};
-use eggs_trees::{ClusterPath, DirectoryUsage, times};
+use eggs_trees::{ClusterPath, DirectoryUsage, MultipartUpload, Thoroughness, Trees, times, upload_advice};
 use jiff::tz::TimeZone;
 use serde::Serialize;
 use serde_json::json;
+use tokio::time::timeout;
 
 use crate::args::{HumanFlag, JsonFlag};
 use crate::context::CommandContext;
@@ -28,9 +29,9 @@ const TOTALS_MAX: Duration = Duration::from_secs(6);
 /// Print space used and free, by storage class and by disk
 ///
 /// The last lines show how much more can be stored under the policies of /, and how much live data and
-/// history is stored. These are logical file sizes. The disks hold more because of redundancy, and less where
-/// files share contents, have holes, or are small enough to be stored inline. `eggsctl du --past -h -d 1`
-/// shows the sizes by directory.
+/// history is stored. Live data is the sum of the files' sizes, and history is the space that purging it would
+/// free. Neither includes redundancy. `eggsctl du --past -h -d 1` shows the sizes by directory. Unfinished
+/// multipart uploads of S3 get a line of their own.
 ///
 /// Users without a role in the cluster see their granted directories instead.
 #[derive(Debug, Args)]
@@ -53,6 +54,15 @@ struct JsonDf {
     /// The totals of files, directories and bytes. Omitted if the shards have not answered in time.
     #[serde(skip_serializing_if = "Option::is_none")]
     totals: Option<JsonTotals>,
+    /// The unfinished multipart uploads. Their parts are also included in `totals`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    multipart_uploads: Option<JsonUploads>,
+}
+
+#[derive(Debug, Serialize)]
+struct JsonUploads {
+    count: usize,
+    bytes: u64,
 }
 
 #[derive(Debug, Serialize)]
@@ -64,6 +74,8 @@ struct JsonTotals {
     past_bytes: u64,
     snapshot_bytes: u64,
     past_freed_by: Option<String>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    past_estimated: bool,
     #[serde(flatten)]
     stored: Option<JsonStored>,
 }
@@ -81,6 +93,7 @@ impl JsonTotals {
             past_bytes,
             snapshot_bytes,
             past_freed_by,
+            past_estimated: root.usage.is_history_estimated,
             stored,
         }
     }
@@ -104,8 +117,9 @@ impl DfArgs {
         let classes = ClassSpace::all(&map.block_services);
         let out = &context.out;
         let trees = context.trees().await?;
-        let root = ClusterPath::root();
-        let root = tokio::time::timeout(TOTALS_MAX, trees.usage(&root)).await.ok().and_then(Result::ok);
+        let (root, uploads) = read_contents(&trees).await.unzip();
+        let uploads = uploads.unwrap_or_default();
+        let upload_bytes = uploads.iter().map(|upload| upload.bytes).sum();
         if let Some(remark) = root.and_then(|root| stored_remark(&root.usage)) {
             warn(&remark);
         }
@@ -119,6 +133,7 @@ impl DfArgs {
                 disks: Disk::all(&map),
                 collection,
                 totals: root.map(JsonTotals::of),
+                multipart_uploads: root.map(|_| JsonUploads { count: uploads.len(), bytes: upload_bytes }),
             })
         } else if map.block_services.is_empty() {
             out.line("no disks have registered yet")
@@ -140,14 +155,37 @@ impl DfArgs {
             if let Some(DirectoryUsage { usage, freed_by, .. }) = root {
                 out.line(format_args!(
                     "live data:     {} in {}",
-                    size(usage.bytes),
-                    count(usage.files, "file", "files")
+                    size(usage.bytes.saturating_sub(upload_bytes)),
+                    count(
+                        usage.files.saturating_sub(uploads.iter().map(|upload| upload.parts).sum()),
+                        "file",
+                        "files"
+                    )
                 ))?;
                 out.line(format_args!("history:       {}", history_line(&usage, freed_by, client.now())))?;
+            }
+            if !uploads.is_empty() {
+                let advice = upload_advice(&ClusterPath::root(), &uploads);
+                out.line(format_args!("uploads:       {}; to {}", advice.cause, advice.advice))?;
             }
             out.line(format_args!("deleted files: {}", collection_line(&collection)))
         }
     }
+}
+
+/// Returns the totals of the root and the unfinished multipart uploads, or `None` if the shards do not reply.
+async fn read_contents(trees: &Trees) -> Option<(DirectoryUsage, Vec<MultipartUpload>)> {
+    let path = ClusterPath::root();
+    let (mut root, census) = timeout(TOTALS_MAX, trees.estimated_usage(&path)).await.ok()?.ok()?;
+    if root.usage.is_stored {
+        return Some((root, Vec::new()));
+    }
+    let (history, uploads) = tokio::join!(
+        trees.history_space(&census, root.inode, root.usage, Thoroughness::Quick),
+        timeout(TOTALS_MAX, trees.multipart_uploads(&path, Thoroughness::Quick)),
+    );
+    root.usage = history.unwrap_or_default().applied_to(root.inode, root.usage);
+    Some((root, uploads.ok().and_then(Result::ok).unwrap_or_default()))
 }
 
 fn history_line(usage: &Usage, freed_by: Option<Time>, now: Time) -> String {
@@ -157,7 +195,7 @@ fn history_line(usage: &Usage, freed_by: Option<Time>, now: Time) -> String {
     let files = count(usage.past_files, "deleted file or old version", "deleted files and old versions");
     let snapshots = match usage.snapshot_bytes {
         0 => String::new(),
-        bytes => format!(", {} of it kept only by snapshots", size(bytes)),
+        bytes => format!(", {} of it kept by snapshots or locks", size(bytes)),
     };
     let when = match freed_by {
         None => "the policy of / keeps it forever".to_owned(),
@@ -171,7 +209,8 @@ fn history_line(usage: &Usage, freed_by: Option<Time>, now: Time) -> String {
     } else {
         ""
     };
-    format!("{} in {files}{snapshots}; {when}{unless}", size(usage.past_bytes))
+    let about = if usage.is_history_estimated { "about " } else { "" };
+    format!("{about}{} in {files}{snapshots}; {when}{unless}", size(usage.past_bytes))
 }
 
 fn class_table(classes: &[ClassSpace]) -> String {

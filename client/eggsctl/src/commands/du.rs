@@ -30,11 +30,13 @@ pub struct DuArgs {
     /// Print only directories at most this far below PATH
     #[arg(short = 'd', long, value_name = "N")]
     max_depth: Option<u32>,
-    /// Print columns: live data, history (deleted files and old versions), and the part of the history that
-    /// only snapshots keep. Deleted directories are printed too
+    /// Print columns: live data, the space that history (deleted files and old versions) uses, and the part of
+    /// that space which a purge would not free, because snapshots or object locks keep it. Deleted directories
+    /// are printed too
     #[arg(short, long, conflicts_with = "at")]
     past: bool,
-    /// If a shard is slow, read every directory instead of printing sums that may be old
+    /// If a shard is slow, read every directory instead of printing sums that may be old. With --past, also
+    /// read all of a very large history instead of estimating its space
     #[arg(long)]
     exact: bool,
     #[command(flatten)]
@@ -70,6 +72,8 @@ struct JsonPast {
     past_bytes: u64,
     snapshot_bytes: u64,
     deleted: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    past_estimated: bool,
 }
 
 impl DuArgs {
@@ -101,6 +105,7 @@ impl DuArgs {
                     past_bytes,
                     snapshot_bytes,
                     deleted: totals.is_deleted,
+                    past_estimated: usage.is_history_estimated,
                 });
                 let stored = JsonStored::of(&usage);
                 return out.json_row(&JsonSum {
@@ -130,6 +135,13 @@ impl DuArgs {
             if let Some(remark) = first_stored.get().and_then(stored_remark).filter(|_| !has_remarked) {
                 context.out.remark(remark);
                 has_remarked = true;
+            }
+            let usage = summed.as_ref().ok().and_then(|totals| totals.usage);
+            if self.past && !json && usage.is_some_and(|usage| usage.is_history_estimated && !usage.is_stored)
+            {
+                context.out.remark(format_args!(
+                    "{path}: the history is large, so its space is estimated; --exact reads all of it"
+                ));
             }
             context.out.summary(summed)?;
         }

@@ -9,7 +9,7 @@ use serde::Serialize;
 use crate::args::{AtArg, JsonFlag};
 use crate::context::CommandContext;
 use crate::failure::Outcome;
-use crate::output::{JsonAttributes, JsonPath};
+use crate::output::{JsonAttributes, JsonPath, json_time};
 
 /// Find files, links and directories
 ///
@@ -41,6 +41,10 @@ pub struct FindArgs {
     /// Descend at most this many levels below PATH
     #[arg(long, value_name = "N")]
     max_depth: Option<u32>,
+    /// Find deleted names instead of current ones, also inside deleted directories. `eggsctl undelete` restores
+    /// them
+    #[arg(long, conflicts_with = "at")]
+    deleted: bool,
     /// End each path with a zero byte instead of a line feed: for `xargs -0`
     #[arg(short = '0', long, conflicts_with = "json")]
     null: bool,
@@ -80,6 +84,14 @@ struct JsonMatch {
     kind: &'static str,
     #[serde(flatten)]
     attributes: JsonAttributes,
+    #[serde(flatten)]
+    deletion: Option<JsonDeletion>,
+}
+
+#[derive(Debug, Serialize)]
+struct JsonDeletion {
+    died_at_ns: u64,
+    died_at: Option<String>,
 }
 
 impl FindArgs {
@@ -89,7 +101,11 @@ impl FindArgs {
         let json = self.json.json;
         let null = self.null;
         let trees = context.printing(view.client(), move |out, event| {
-            let Event::Matched { path, metadata } = event else { return Ok(()) };
+            let (path, metadata, died_at) = match event {
+                Event::Matched { path, metadata } => (path, metadata, None),
+                Event::MatchedDeleted { path, metadata, died_at } => (path, metadata, Some(died_at)),
+                _ => return Ok(()),
+            };
             let path = path.to_bytes();
             if json {
                 out.json_row(&JsonMatch {
@@ -97,6 +113,7 @@ impl FindArgs {
                     inode: metadata.inode.to_string(),
                     kind: metadata.inode.type_name(),
                     attributes: JsonAttributes::of(metadata),
+                    deletion: died_at.map(|at| JsonDeletion { died_at_ns: at.0, died_at: json_time(at) }),
                 })
             } else if null {
                 out.bytes(&[&path[..], b"\0"].concat())
@@ -123,7 +140,8 @@ impl FindArgs {
             .max_size(self.max_size)
             .modified_since(modified[0])
             .modified_before(modified[1])
-            .max_depth(self.max_depth);
+            .max_depth(self.max_depth)
+            .deleted(self.deleted);
         Ok(match self.kind {
             None => options,
             Some(FindEntryType::File) => options.kind(InodeType::File),

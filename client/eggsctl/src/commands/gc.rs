@@ -13,9 +13,6 @@ use crate::failure::Outcome;
 use crate::output::{JsonPath, Out, count, json_time, size};
 use crate::tables::{collection_line, more_old_policies};
 
-/// Advice that is printed when the cluster is full.
-pub const ADVICE: &str = "deleted files use space until garbage collection (`eggsctl gc status`); `eggsctl purge` removes them immediately";
-
 /// Show and control garbage collection, which frees the space of deleted files
 ///
 /// The cluster removes deleted files and old versions permanently when no policy and no snapshot keeps them

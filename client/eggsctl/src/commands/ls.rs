@@ -33,8 +33,8 @@ pub struct LsArgs {
     /// List a directory itself instead of its contents
     #[arg(short, long, conflicts_with_all = ["recursive", "past"])]
     directory: bool,
-    /// List subdirectories recursively
-    #[arg(short = 'R', long, conflicts_with = "past")]
+    /// List subdirectories recursively. With --dead or --deleted, this includes deleted directories
+    #[arg(short = 'R', long)]
     recursive: bool,
     /// No effect: names that begin with a dot are always listed
     #[arg(short, long, hide = true)]
@@ -149,6 +149,9 @@ impl LsArgs {
             .order(self.order())
             .reverse(self.reverse);
         let titled = !json && (self.recursive || paths.len() > 1);
+        // Most directories have no deleted entries, so their titles would hide the others.
+        let skips_empty = dead && self.recursive;
+        let mut title = None;
         let mut lines = Lines {
             form,
             human: self.human.human,
@@ -157,8 +160,15 @@ impl LsArgs {
             has_heading: false,
         };
         let trees = context.printing(view.client(), move |out, event| match event {
+            Event::Listing(path) if titled && skips_empty => {
+                title = Some(path.clone());
+                Ok(())
+            }
             Event::Listing(path) if titled => lines.title(out, path),
-            Event::Listed(page) => lines.page(out, page),
+            Event::Listed(page) => {
+                title.take().map_or(Ok(()), |path| lines.title(out, &path))?;
+                lines.page(out, page)
+            }
             _ => Ok(()),
         });
         for path in &paths {

@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 
 use clap::{Args, ValueEnum};
 use eggs_client::internal::Internal;
-use eggs_trees::{ClusterPath, ErrorKind, Moment, Progress, PurgeOnly, PurgeOptions, Purged, times};
+use eggs_proto::Time;
+use eggs_trees::{
+    ClusterPath, ErrorKind, Moment, Progress, PurgeOnly, PurgeOptions, Purged, Thoroughness, Trees, times,
+};
 use serde::Serialize;
 
 use crate::args::{JsonFlag, SecretArgs};
@@ -41,6 +44,10 @@ pub struct PurgeArgs {
     /// Choose what to purge if PATH exists and also has deleted entries of the same name
     #[arg(long, value_name = "WHAT")]
     only: Option<PurgeScopeArg>,
+    /// Remove the unfinished multipart uploads of S3 at and below PATH instead. With --older-than or --before,
+    /// remove only those that have received no part since then
+    #[arg(long, conflicts_with_all = ["only", "break_locks"])]
+    uploads: bool,
     /// Purge even files with an object lock or a legal hold. Needs the cluster secret
     #[arg(long)]
     break_locks: bool,
@@ -84,6 +91,15 @@ struct JsonPurgeReport {
     spared: BTreeMap<&'static str, u64>,
 }
 
+#[derive(Debug, Serialize)]
+struct JsonUploadsReport {
+    #[serde(flatten)]
+    path: JsonPath,
+    done: bool,
+    uploads: usize,
+    freed_bytes: u64,
+}
+
 impl PurgeArgs {
     pub async fn run(self, context: &CommandContext) -> Outcome {
         let progress = Progress::new();
@@ -97,6 +113,9 @@ impl PurgeArgs {
             Some(before) => Some(before.limit(trees.client(), std::slice::from_ref(&self.path)).await?),
             None => None,
         };
+        if self.uploads {
+            return self.purge_uploads(context, &trees, before).await;
+        }
         let client = trees.client();
         let when = before
             .map(|at| format!(" deleted before {}", times::in_words(client.date_of(at), client.date())));
@@ -150,6 +169,32 @@ impl PurgeArgs {
         }
     }
 
+    async fn purge_uploads(&self, context: &CommandContext, trees: &Trees, before: Option<Time>) -> Outcome {
+        let mut uploads = trees.multipart_uploads(&self.path, Thoroughness::Exact).await?;
+        uploads.retain(|upload| before.is_none_or(|before| upload.changed_at < before));
+        if self.yes {
+            trees.purge_uploads(&uploads).await?;
+        }
+        let freed_bytes = uploads.iter().map(|upload| upload.bytes).sum();
+        let counted = count(uploads.len() as u64, "unfinished upload", "unfinished uploads");
+        let counted = format!("{counted}, which frees {}", size(freed_bytes));
+        if self.json.json {
+            let path = JsonPath::of(self.path.as_bytes());
+            context.out.json(&JsonUploadsReport {
+                path,
+                done: self.yes,
+                uploads: uploads.len(),
+                freed_bytes,
+            })?;
+        } else if self.yes {
+            context.out.line(format_args!("{}: removed {counted}", self.path))?;
+        }
+        if self.yes {
+            return Ok(());
+        }
+        Err(CommandFailure::refused(&self.path, format!("would remove {counted}; add --yes to confirm")))
+    }
+
     fn summary(&self, purged: &Purged, when: &str, has_failed: bool) -> String {
         let Purged { names, files, directories, shared_files, shared_bytes, .. } = *purged;
         let counted = counts([
@@ -169,6 +214,10 @@ impl PurgeArgs {
                 count(shared_files, "file", "files")
             ),
             (Some(counted), true) => format!("purged {counted}"),
+            (Some(counted), false) if shared_files > 0 => format!(
+                "would purge {counted}; {} would remain stored while other files share that data; add --yes to confirm",
+                size(shared_bytes)
+            ),
             (Some(counted), false) => format!("would purge {counted}; add --yes to confirm"),
             (None, _) if has_failed => "nothing can be purged".to_owned(),
             (None, _) if when.is_empty() => "nothing to purge".to_owned(),

@@ -2,7 +2,8 @@
 
 use clap::Args;
 use eggs_proto::Time;
-use eggs_trees::{ClusterPath, RemoveOptions, Trees, glob};
+use eggs_trees::path::quoted;
+use eggs_trees::{ClusterPath, RemoveOptions, Thoroughness, Trees, glob};
 
 use crate::context::CommandContext;
 use crate::failure::{CommandFailure, Outcome};
@@ -56,16 +57,31 @@ impl RmArgs {
         Ok(())
     }
 
+    async fn remove_unfinished(&self, trees: &Trees, path: &ClusterPath) -> Outcome {
+        let failure = match trees.remove_unfinished(path).await {
+            Ok(is_removed) if is_removed || self.force => return Ok(()),
+            Ok(_) => {
+                CommandFailure::refused(path, "this user has no interrupted copy to this path on this host")
+            }
+            Err(error) => error.into(),
+        };
+        if failure.is_final() {
+            return Err(failure);
+        }
+        let uploads = trees.multipart_uploads(path, Thoroughness::Quick).await.unwrap_or_default();
+        if !uploads.iter().any(|upload| upload.object == *path) {
+            return Err(failure);
+        }
+        let command = format!("eggsctl purge --uploads {} --yes", quoted(path.as_bytes()));
+        Err(CommandFailure::refused(
+            path,
+            format!("this is an unfinished upload of S3; `{command}` removes it"),
+        ))
+    }
+
     async fn remove(&self, trees: &Trees, path: &ClusterPath) -> Outcome {
         if self.unfinished && !path.is_root() {
-            return if trees.remove_unfinished(path).await? || self.force {
-                Ok(())
-            } else {
-                Err(CommandFailure::refused(
-                    path,
-                    "this user has no interrupted copy to this path on this host",
-                ))
-            };
+            return self.remove_unfinished(trees, path).await;
         }
         trees
             .remove(path, &RemoveOptions::new().recursive(self.recursive).ignore_missing(self.force))

@@ -48,6 +48,9 @@ impl StatusArgs {
             (false, false) => (heard_map(client).await?, true),
         };
         sort_disks(&mut map);
+        if !self.check && !self.wait {
+            context.trees().await?.renew_space_advice(&mut map).await;
+        }
         let status = Report::of(client.cluster_id(), &map);
         let out = &context.out;
         if !well || self.check && !status.reasons.is_empty() {

@@ -1,25 +1,30 @@
 //! `undelete`: restores what was deleted, one name or a whole tree.
 
-use std::io::{IsTerminal as _, stderr};
-
 use clap::Args;
 use eggs_client::internal::Exposure;
-use eggs_proto::InodeId;
-use eggs_trees::{ClusterPath, Event, Progress, UndeleteOptions, Undeleted, UndeletedContents, times};
+use eggs_proto::{InodeId, Time};
+use eggs_trees::path::quoted;
+use eggs_trees::{
+    ClusterPath, Event, Progress, Trees, UndeleteOptions, Undeleted, UndeletedContents, glob, times,
+};
 use serde::Serialize;
 
 use crate::args::{AtArg, JsonFlag};
 use crate::context::CommandContext;
 use crate::exposure;
 use crate::failure::{CommandFailure, Outcome};
-use crate::output::{JsonPath, Out, counts, json_time};
+use crate::output::{JsonPath, Out, count, counts, json_time};
 use crate::progress;
+
+/// The note about a directory that was restored empty counts at most this many deleted files.
+const COUNTED_FILES_MAX: u64 = 10_000;
 
 /// Restore what was deleted
 ///
 /// Without --at, this undoes the latest deletion of the name. History does not change: it still shows when
 /// the name was missing. If the name is taken, the command fails: choose another name with --to, or delete
-/// the entry that has the name now with --replace.
+/// the entry that has the name now with --replace. Deleted directories above the name are restored too, without
+/// their other contents.
 ///
 /// A directory is restored empty, with its deleted entries. With -r its contents are restored as they were
 /// before the `rm -r` that removed it. (If it was removed in another way, the last deletions in it that
@@ -31,8 +36,7 @@ use crate::progress;
 /// Newer files and changed permissions stay, too: `eggsctl sync --at TIME --delete eggs:/PATH eggs:/PATH`
 /// makes a directory exactly as it was.
 ///
-/// `eggsctl ls --dead --deleted` lists what can be restored in a directory, and `eggsctl log` lists the
-/// versions of one name.
+/// `eggsctl find --deleted` lists what can be restored, and `eggsctl log` lists the versions of one name.
 #[derive(Debug, Args)]
 #[command(after_help = format!("Times are {}.", times::FORMS))]
 pub struct UndeleteArgs {
@@ -60,9 +64,9 @@ pub struct UndeleteArgs {
     dry_run: bool,
     #[command(flatten)]
     json: JsonFlag,
-    /// The deleted path
-    #[arg(value_name = "PATH", value_parser = crate::args::path())]
-    path: ClusterPath,
+    /// The deleted paths; `*`, `?` and `[a-z]` match deleted names
+    #[arg(required = true, value_name = "PATH", value_parser = crate::args::path())]
+    paths: Vec<ClusterPath>,
 }
 
 #[derive(Debug, Serialize)]
@@ -93,34 +97,49 @@ enum JsonContents {
 impl UndeleteArgs {
     pub async fn run(self, context: &CommandContext) -> Outcome {
         let dry_run = self.dry_run;
+        if self.paths.len() > 1 && (self.to.is_some() || self.inode.is_some()) {
+            return Err(CommandFailure::Usage("--to and --inode take only one PATH".to_owned()));
+        }
         let progress = Progress::new();
         let trees = context
             .printing(context.client().await?, move |out, event| print_event(dry_run, out, event))
             .progress(&progress);
+        let at = self.at.time(trees.client(), &self.paths).await?;
+        let paths = self.expand(&trees, at).await?;
         let options = UndeleteOptions::new()
-            .at(self.at.time(trees.client(), std::slice::from_ref(&self.path)).await?)
+            .at(at)
             .to(self.to.clone())
             .inode(self.inode)
             .recursive(self.recursive)
             .replace(self.replace)
             .copy_moved(self.copy)
+            .parents(true)
             .dry_run(dry_run);
-        let result = progress::with_name_count(&progress, trees.undelete(&self.path, &options)).await;
-        let undeleted = *result.as_ref().unwrap_or_else(|failed| failed.summary());
-        if result.is_ok() && !dry_run {
-            exposure::note(
-                &context.out,
-                trees.client(),
-                self.to.as_ref().unwrap_or(&self.path),
-                &Exposure::default(),
-            )
-            .await;
+        // A single path prints a JSON object. Several paths or a pattern print an array.
+        let is_list = paths != self.paths || paths.len() > 1;
+        for path in &paths {
+            let result = progress::with_name_count(&progress, trees.undelete(path, &options)).await;
+            let undeleted = *result.as_ref().unwrap_or_else(|failed| failed.summary());
+            let path = self.to.as_ref().unwrap_or(path);
+            if result.is_ok() && !dry_run {
+                exposure::note(&context.out, trees.client(), path, &Exposure::default()).await;
+                note_remaining(&context.out, &trees, path, &undeleted).await;
+            }
+            context.out.note(result).and(self.print(&context.out, path, &undeleted, is_list))?;
         }
-        context.out.note(result).and(self.print(&context.out, &undeleted))
+        if is_list && self.json.json { context.out.json_end() } else { Ok(()) }
     }
 
-    fn print(&self, out: &Out, undeleted: &Undeleted) -> Outcome {
-        let path = self.to.as_ref().unwrap_or(&self.path);
+    /// Replaces each pattern with the names that match it: those that existed at the instant `at`, or else
+    /// those that are deleted now.
+    async fn expand(&self, trees: &Trees, at: Time) -> Outcome<Vec<ClusterPath>> {
+        if self.to.is_some() || self.inode.is_some() {
+            return Ok(self.paths.clone());
+        }
+        Ok(glob::expand_restorable(&trees.client().at(at), &self.paths).await?)
+    }
+
+    fn print(&self, out: &Out, path: &ClusterPath, undeleted: &Undeleted, is_list: bool) -> Outcome {
         let &Undeleted { inode, contents, directories, files, refused, elsewhere, copied, .. } = undeleted;
         if let Some(inode) = inode.filter(|_| self.json.json) {
             let contents = contents.map(|contents| match contents {
@@ -131,16 +150,9 @@ impl UndeleteArgs {
             });
             let path = JsonPath::of(path.as_bytes());
             let inode = inode.to_string();
-            out.json(&JsonUndeleteReport {
-                path,
-                inode,
-                directories,
-                files,
-                refused,
-                elsewhere,
-                copied,
-                contents,
-            })?;
+            let report =
+                JsonUndeleteReport { path, inode, directories, files, refused, elsewhere, copied, contents };
+            if is_list { out.json_row(&report)? } else { out.json(&report)? }
         } else if let Some(contents) = contents {
             let restore = if self.dry_run { "would restore" } else { "restored" };
             let counted = counts([
@@ -153,13 +165,28 @@ impl UndeleteArgs {
                 UndeletedContents::Removed { since, .. } => format!("deleted at {}", times::readable(since)),
             };
             out.line(format_args!("{path}: {restore} {}, {when}", counted.as_deref().unwrap_or("nothing")))?;
-        } else if inode.is_some_and(InodeId::is_directory) && !self.dry_run && stderr().is_terminal() {
-            out.remark(format_args!(
-                "note: {path} was restored empty; with -r, undelete also restores its contents"
-            ));
+        } else if is_list && inode.is_some() && !self.dry_run {
+            out.line(format_args!("{path}: restored"))?;
         }
         Ok(())
     }
+}
+
+/// Says how many files are still deleted in a directory that was restored without its contents.
+async fn note_remaining(out: &Out, trees: &Trees, path: &ClusterPath, undeleted: &Undeleted) {
+    if undeleted.contents.is_some()
+        || undeleted.copied > 0
+        || !undeleted.inode.is_some_and(InodeId::is_directory)
+    {
+        return;
+    }
+    let Ok(files @ 1..) = trees.deleted_files(path, COUNTED_FILES_MAX).await else { return };
+    let least = if files == COUNTED_FILES_MAX { "at least " } else { "" };
+    let files = count(files, "file in it is", "files in it are");
+    let command = format!("eggsctl undelete -r {}", quoted(path.as_bytes()));
+    out.remark(format_args!(
+        "note: {path} was restored empty, and {least}{files} still deleted; `{command}` restores its contents"
+    ));
 }
 
 fn print_event(dry_run: bool, out: &Out, event: Event<'_>) -> Outcome {

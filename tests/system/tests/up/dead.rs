@@ -43,7 +43,7 @@ fn undelete_restores_tree_as_it_was() {
         ctl.ok("rm -r /t/a");
         let gone = client.now();
         assert_eq!(ctl.names("/t"), [""; 0]);
-        ctl.refused("undelete /t/a/b/large", &["/t/a: was deleted, too", "--at"]);
+        assert_eq!(ctl.ok("undelete --dry-run /t/a/b/large").text(), "+ /t/a/\n+ /t/a/b/\n+ /t/a/b/large\n");
         let deleted = ctl.ok("ls --dead --deleted --json /t").json();
         assert_eq!(deleted.as_array().unwrap().len(), 1, "{deleted}");
         assert_eq!(deleted[0]["name"], "a");
@@ -65,7 +65,7 @@ fn undelete_restores_tree_as_it_was() {
         ctl.ok("rm -r /t/a");
         // The file has been undeleted and deleted again since that instant.
         ctl.ok(&format!("undelete /t/a/b/large --at {} --to /t/x", whole.0));
-        ctl.ok("undelete /t/a --to /t/again");
+        ctl.run(["undelete", "/t/a", "--to", "/t/again"]).code(0).says(&["3 files", "undelete -r /t/again"]);
         assert_eq!(ctl.names("/t"), ["again", "x"]);
         assert_eq!(ctl.names("/t/again"), [""; 0]);
         assert_eq!(read(&client, "/t/x").await, bytes(300_000, 7));
@@ -484,7 +484,7 @@ fn interrupted_undelete_can_be_resumed() {
     ctl.ok("rm -r /d");
     // Simulate the partial progress: some directories and one file.
     for name in ["/d", "/d/a", "/d/1"] {
-        ctl.ok(&format!("undelete {name}"));
+        drop(ctl.run(["undelete", name]).code(0));
     }
     ctl.ok("undelete -r /d");
     assert_eq!(ctl.names("/d"), ["1", "a", "c"]);
