@@ -251,10 +251,46 @@ paths:
       - {name: text, in: query, required: true, description: 'A case-insensitive substring of the name. If it contains `*` or `?`, it is a pattern that must match the whole name.', schema: {type: string}}
       - {name: at, in: query, description: 'Default: now.', schema: {$ref: '#/components/schemas/Instant'}}
       - {name: limit, in: query, description: 'Default 200, at most 1000.', schema: {type: integer}}
+      - {name: deleted, in: query, description: 'Searches the deleted names instead of the current ones, also inside deleted directories.', schema: {type: boolean}}
       responses:
         '200':
           description: OK
           content: {application/json: {schema: {$ref: '#/components/schemas/Matches'}}}
+        default: {$ref: '#/components/responses/Error'}
+  /files/trash:
+    get:
+      summary: Lists the names that were deleted below a directory, newest first.
+      x-role: reader
+      x-grant: true
+      parameters:
+      - {name: path, in: query, required: true, schema: {$ref: '#/components/schemas/Path'}}
+      - {name: before, in: query, description: The `next` of the previous page., schema: {$ref: '#/components/schemas/Instant'}}
+      - {name: limit, in: query, description: 'Default 100, at most 1000. A page is longer if further names were deleted at the same instant as its last one.', schema: {type: integer}}
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {$ref: '#/components/schemas/Trash'}}}
+        default: {$ref: '#/components/responses/Error'}
+  /files/rollback:
+    post:
+      summary: Makes a directory as it was at an earlier time. Anything that it removes or replaces stays in history.
+      x-role: writer
+      x-grant: true
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [path, at]
+              properties:
+                path: {$ref: '#/components/schemas/Path'}
+                at: {$ref: '#/components/schemas/Instant'}
+                preview: {type: boolean, description: 'Changes nothing, and lists what would change.'}
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {$ref: '#/components/schemas/Rollback'}}}
         default: {$ref: '#/components/responses/Error'}
   /files/restore:
     post:
@@ -379,6 +415,7 @@ paths:
       parameters:
       - {name: path, in: query, required: true, schema: {$ref: '#/components/schemas/Path'}}
       - {name: limit, in: query, description: 'Default 100, at most 1000.', schema: {type: integer}}
+      - {name: history, in: query, description: 'If false, the space of history is only estimated, which is faster. Default: true.', schema: {type: boolean}}
       responses:
         '200':
           description: OK
@@ -1270,8 +1307,9 @@ components:
         bytes: {type: integer}
     Match:
       type: object
-      required: [name, path, directory, kind, size, modified_at, at, preview]
+      required: [name, path, directory, kind, size, modified_at, at, preview, died_at]
       properties:
+        died_at: {oneOf: [{$ref: '#/components/schemas/Instant'}, {type: 'null'}], description: 'When the name was deleted, in a search of deleted names.'}
         name: {type: string, description: 'The name, for display.'}
         path: {$ref: '#/components/schemas/Path'}
         directory: {$ref: '#/components/schemas/Path'}
@@ -1370,8 +1408,10 @@ components:
         more: {type: boolean, description: There are more than `limit`.}
     Restored:
       type: object
-      required: [path, files, directories, refused]
+      required: [path, files, directories, refused, existed, parents]
       properties:
+        parents: {type: integer, description: The number of deleted directories above the path that were restored too.}
+        existed: {type: boolean, description: 'The path was in use before, so deleting it would not undo the restore.'}
         path: {$ref: '#/components/schemas/Path'}
         files: {type: integer}
         directories: {type: integer}
@@ -1384,7 +1424,7 @@ components:
         files: {type: [integer, 'null']}
     Usage:
       type: object
-      required: [name, path, deleted, files, directories, entries, bytes, past_files, past_bytes, snapshot_bytes, next_freed_at, quota, limit_history_bytes, min_parity]
+      required: [name, path, deleted, files, directories, entries, bytes, past_files, past_bytes, snapshot_bytes, past_estimated, next_freed_at, quota, limit_history_bytes, min_parity]
       properties:
         name: {type: string}
         path: {$ref: '#/components/schemas/Path'}
@@ -1394,12 +1434,49 @@ components:
         entries: {type: integer, description: 'Files, links and directories: what a quota of files counts.'}
         bytes: {type: integer, description: Live data.}
         past_files: {type: integer}
-        past_bytes: {type: integer, description: Includes `snapshot_bytes`.}
-        snapshot_bytes: {type: integer, description: Bytes kept only by snapshots.}
+        past_bytes: {type: integer, description: 'The space that history uses, including `snapshot_bytes`. A purge frees the rest.'}
+        snapshot_bytes: {type: integer, description: The part that snapshots or object locks keep.}
+        past_estimated: {type: boolean, description: 'The history is too large to read now, so its space is estimated.'}
         next_freed_at: {oneOf: [{$ref: '#/components/schemas/Instant'}, {type: 'null'}], description: When the retention policy next frees history in this directory. Null for entries in `children`.}
         quota: {oneOf: [{$ref: '#/components/schemas/Quota'}, {type: 'null'}]}
         limit_history_bytes: {type: [integer, 'null'], description: 'When history exceeds this size, the oldest history that no snapshot keeps is removed permanently.'}
         min_parity: {type: [integer, 'null'], description: The fewest parity blocks that writers may choose.}
+    Trash:
+      type: object
+      required: [entries, next]
+      properties:
+        entries:
+          type: array
+          items:
+            type: object
+            required: [name, path, directory, kind, size, died_at, at, by]
+            properties:
+              name: {type: string}
+              path: {$ref: '#/components/schemas/Path'}
+              directory: {$ref: '#/components/schemas/Path'}
+              kind: {type: string, enum: [file, directory, symlink, special]}
+              size: {type: [integer, 'null']}
+              died_at: {$ref: '#/components/schemas/Instant'}
+              at: {$ref: '#/components/schemas/Instant', description: The last instant at which the name existed.}
+              by: {type: [string, 'null'], description: The user who deleted it.}
+        next: {oneOf: [{$ref: '#/components/schemas/Instant'}, {type: 'null'}], description: 'The `before` of the next page, if there may be one.'}
+    Rollback:
+      type: object
+      required: [undo_at, changes, total, refused]
+      properties:
+        undo_at: {oneOf: [{$ref: '#/components/schemas/Instant'}, {type: 'null'}], description: A rollback to this instant undoes this one. Null if the directory did not exist.}
+        changes:
+          type: array
+          description: 'In a preview, up to 200 of the changes.'
+          items:
+            type: object
+            required: [change, name, is_directory]
+            properties:
+              change: {type: string, enum: [restored, replaced, deleted]}
+              name: {type: string, description: The path below the directory.}
+              is_directory: {type: boolean}
+        total: {type: integer, description: 'In a preview, the number of all changes.'}
+        refused: {type: array, items: {type: string}}
     DirectorySpace:
       type: object
       required: [directory, children, more, current_to]

@@ -10,11 +10,13 @@ mod listing;
 mod past;
 mod policies;
 mod rights;
+mod rollback;
 mod search;
 mod session;
 mod shares;
 mod space;
 mod surveys;
+mod trash;
 mod users;
 pub(crate) mod zip;
 
@@ -69,8 +71,10 @@ pub(crate) fn router(state: &Arc<DashboardState>) -> Router {
         .merge(content::routes())
         .merge(zip::routes())
         .merge(search::routes())
+        .merge(trash::routes())
         .merge(policies::routes())
         .merge(changes::routes())
+        .merge(rollback::routes())
         .merge(diff::routes())
         .merge(space::routes())
         .merge(actions::routes())

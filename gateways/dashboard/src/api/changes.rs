@@ -28,7 +28,7 @@ use crate::text::{Instant, Path};
 /// Maximum number of concurrent tree operations. Further ones wait.
 const RUNNING_MAX: usize = 4;
 /// Maximum number of refusals listed in a response.
-const REFUSALS_MAX: usize = 20;
+pub(super) const REFUSALS_MAX: usize = 20;
 /// Maximum number of moves in one request.
 const MOVES_MAX: usize = 100;
 
@@ -44,7 +44,7 @@ impl Default for TreeOperationLimiter {
 impl TreeOperationLimiter {
     /// Runs `work` in its own task, so that closing the browser tab does not leave a tree operation half
     /// done.
-    async fn finish<T: Send + 'static>(
+    pub(super) async fn finish<T: Send + 'static>(
         &self,
         (who, secret): (RequestSender, Secret),
         work: impl Future<Output = Result<T>> + Send + 'static,
@@ -209,6 +209,7 @@ async fn restore(
         let client = &caller.client;
         let Path(path) = &request.path;
         let at = Instant::or_now(request.at);
+        let existed = client.resolve(request.to.as_ref().map_or(path, |to| &to.0)).await.is_ok();
         let parents = if request.to.is_none() { restore_parents(client, path, at).await? } else { 0 };
         let at = whole_at(client, path, at).await?;
         let to = match &request.to {
@@ -230,6 +231,8 @@ async fn restore(
         };
         Ok(Json(json!({
             "path": request.to.as_ref().unwrap_or(&request.path),
+            "existed": existed,
+            "parents": parents,
             "files": restored.files + restored.copied,
             "directories": restored.directories + parents,
             "refused": refusals.0.lock().iter().map(ToString::to_string).collect::<Value>(),

@@ -36,6 +36,9 @@ struct SearchQuery {
     text: String,
     at: Option<Instant>,
     limit: Option<usize>,
+    /// Whether to search the deleted names instead of the current ones.
+    #[serde(default)]
+    deleted: bool,
 }
 
 #[derive(Serialize)]
@@ -48,6 +51,7 @@ struct Match {
     modified_at: Option<Instant>,
     at: Option<Instant>,
     preview: Option<&'static str>,
+    died_at: Option<Instant>,
 }
 
 /// Collects search matches, up to one more than the limit.
@@ -61,7 +65,11 @@ struct MatchCollector {
 
 impl Observer for MatchCollector {
     fn event(&self, event: Event<'_>) {
-        let Event::Matched { path, metadata } = event else { return };
+        let (path, metadata, died_at) = match event {
+            Event::Matched { path, metadata } => (path, metadata, None),
+            Event::MatchedDeleted { path, metadata, died_at } => (path, metadata, Some(died_at)),
+            _ => return,
+        };
         let Ok(path) = ClusterPath::parse(&path.to_bytes()) else { return };
         if path == self.top || self.has_stopped() {
             return;
@@ -74,7 +82,8 @@ impl Observer for MatchCollector {
             kind,
             size: (!metadata.is_directory()).then_some(metadata.size),
             modified_at: Instant::modified(metadata),
-            at: self.at,
+            at: died_at.map(Instant::before).or(self.at),
+            died_at: died_at.map(Instant),
             preview: preview(name).filter(|_| kind == "file"),
             path: Path(path),
         });
@@ -105,9 +114,9 @@ fn pattern(text: &str) -> Result<Pattern> {
 async fn search(
     caller: DashboardCaller,
     _survey: SurveyPermit,
-    Params(SearchQuery { path: Path(path), text, at, limit }): Params<SearchQuery>,
+    Params(SearchQuery { path: Path(path), text, at, limit, deleted }): Params<SearchQuery>,
 ) -> Result<Json<Value>> {
-    let options = FindOptions::new().name(pattern(&text)?);
+    let options = FindOptions::new().name(pattern(&text)?).deleted(deleted);
     let view = caller.client.at(Instant::or_now(at));
     // Check access to the top directory first. Later refusals only make the results incomplete.
     let directory = view.directory(&path).await?;

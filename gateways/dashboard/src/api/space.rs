@@ -4,13 +4,13 @@ use std::cmp::Reverse;
 
 use axum::Json;
 use axum::routing::get;
-use eggs_client::{Census, ChildUsage, Limits, Quota, Usage};
+use eggs_client::{ChildUsage, Limits, Quota, Usage};
 use eggs_proto::Time;
 use eggs_proto::access::Role;
 use eggs_proto::limits::PARITY_BLOCKS_MAX;
 use eggs_shuckle_core::repairs;
 use eggs_trees::path::escape;
-use eggs_trees::{ClusterPath, Trees};
+use eggs_trees::{ClusterPath, Thoroughness, Trees};
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 
@@ -31,6 +31,8 @@ pub(super) fn routes() -> Routes {
 struct SpaceQuery {
     path: Path,
     limit: Option<usize>,
+    /// Whether to measure the space of history. A listing needs only the sizes of current files.
+    history: Option<bool>,
 }
 
 #[derive(Deserialize)]
@@ -78,12 +80,20 @@ impl<T> LimitChange<T> {
 async fn space(
     caller: DashboardCaller,
     _survey: SurveyPermit,
-    Params(SpaceQuery { path: Path(path), limit }): Params<SpaceQuery>,
+    Params(SpaceQuery { path: Path(path), limit, history }): Params<SpaceQuery>,
 ) -> Result<Json<Value>> {
     let client = &caller.client;
     let began = caller.client.now();
-    let own = Trees::new(client).usage(&path).await?;
-    let mut children = client.census_within(Census::PATIENCE).await?.visible_children(own.inode).await?;
+    let trees = Trees::new(client);
+    let (mut own, census) = trees.estimated_usage(&path).await?;
+    let mut children = census.visible_children(own.inode).await?;
+    if history != Some(false) {
+        let history = trees.history_space(&census, own.inode, own.usage, Thoroughness::Quick).await?;
+        own.usage = history.applied_to(own.inode, own.usage);
+        for child in &mut children {
+            child.usage = history.applied_to(child.inode, child.usage);
+        }
+    }
     let stored =
         children.iter().map(|child| &child.usage).chain([&own.usage]).filter(|usage| usage.is_stored);
     let current_to = stored.map(|usage| usage.current_to).min().unwrap_or(began);
@@ -124,6 +134,7 @@ fn json_usage(path: ClusterPath, usage: Usage, is_deleted: bool, freed_by: Optio
         "past_files": usage.past_files,
         "past_bytes": usage.past_bytes,
         "snapshot_bytes": usage.snapshot_bytes,
+        "past_estimated": usage.is_history_estimated,
         "next_freed_at": freed_by.map(Instant),
         "quota": (usage.quota != Quota::default()).then(|| json!({ "bytes": bytes, "files": files })),
         "limit_history_bytes": usage.limits.history_bytes,

@@ -40,3 +40,8 @@ fn a_lost_disk_and_its_repair_are_shown() {
 fn member_can_do_everyday_tasks_in_the_dashboard() {
     drive("member.mjs");
 }
+
+#[test]
+fn deletions_moves_and_restores_are_undone() {
+    drive("undo.mjs");
+}

@@ -1,8 +1,9 @@
-// What can be done with one name or several: download, share, rename, move and delete.
+// What can be done with one name or several: download, share, rename, move, delete and restore.
 
 import type { ComponentChildren } from "preact";
 import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { ShareDialog } from "../access/links";
+import { changed } from "../api/load";
 import { Failure, failure, get, send, url } from "../api/request";
 import type { Entry, Instant } from "../api/types";
 import { Ask } from "../ui/ask";
@@ -11,14 +12,13 @@ import { say, Trouble } from "../ui/states";
 import { bytes, count, counted } from "../words";
 import { child, nameOf, parent, pathText } from "./paths";
 import { Picker } from "./picker";
+import { checkRefusals, MOVES_AT_ONCE, inWords as pathsInWords, restoreAll, undoDeletion, undoMoves, undoRestore } from "./undo";
 
-/** A request takes at most 100 moves and 64 KiB, and a path can be long. */
-const MOVES_AT_ONCE = 20;
 /** Proxies refuse longer addresses. */
 const ADDRESS_LENGTH_MAX = 8000;
 
-export type Verb = "download" | "share" | "rename" | "move" | "delete";
-type Target = Pick<Entry, "path" | "kind">;
+export type Verb = "download" | "share" | "rename" | "move" | "delete" | "restore";
+type Target = Pick<Entry, "path" | "kind"> & Partial<Pick<Entry, "at" | "replaced">>;
 
 interface Wish {
   verb: Verb;
@@ -41,7 +41,7 @@ interface Props {
 
 /** As the API writes it. */
 const lastName = (path: string) => path.slice(path.lastIndexOf("/") + 1);
-const inWords = (targets: Target[]) => (targets.length === 1 && targets[0] ? nameOf(targets[0].path) : counted(targets.length, "item"));
+const inWords = (targets: Target[]) => pathsInWords(targets.map(({ path }) => path));
 
 function save(address: string) {
   Object.assign(document.createElement("a"), { href: address, download: "" }).click();
@@ -76,16 +76,16 @@ function useWork(targets: Target[], atOnce: number) {
   /** `step` returns the targets that were refused, each with the reason. */
   const work = async (step: (some: Target[]) => Promise<{ path: string; error: string }[]>) => {
     const kept: Target[] = [];
-    let reason = "";
+    const reasons: string[] = [];
     for (let start = 0; start < left.length; start += atOnce) {
       if (!isOpen.current) throw new Failure("cancelled", "cancelled");
       const some = left.slice(start, start + atOnce);
       const refused = await step(some);
-      reason ||= refused[0]?.error ?? "";
+      reasons.push(...refused.map(({ error }) => error));
       kept.push(...some.filter(({ path }) => refused.some((one) => one.path === path)));
       setLeft(kept.concat(left.slice(start + atOnce)));
     }
-    if (kept.length > 0) throw new Failure(kept.length === 1 ? reason : `${reason}. ${count(kept.length - 1)} more failed`, "refused");
+    checkRefusals(reasons);
   };
   const progress = targets.length > 1 && left.length < targets.length && (
     <p class="quiet">
@@ -103,7 +103,7 @@ function Remove({ targets, onDone, onClose }: Props) {
       return [];
     });
     onDone();
-    return `Deleted ${inWords(targets)}.`;
+    return { text: `Deleted ${inWords(targets)}.`, undo: undoDeletion(targets.map(({ path }) => path)) };
   };
   return (
     <Ask title={`Delete ${inWords(targets)}`} verb="Delete" isRisky act={remove} onClose={onClose}>
@@ -136,10 +136,11 @@ function Rename({ first, onDone, onClose }: Props) {
     const name = field("name");
     if (name === old) return "";
     const said = new Set<string>();
-    const [refused] = await move([{ from: first.path, to: child(parent(first.path), name) }], said);
+    const moves = [{ from: first.path, to: child(parent(first.path), name) }];
+    const [refused] = await move(moves, said);
     if (refused) throw new Failure(refused.error, "refused");
     onDone();
-    return `Renamed ${old} to ${name}.${[...said].join("")}`;
+    return { text: `Renamed ${old} to ${name}.${[...said].join("")}`, undo: undoMoves(moves) };
   };
   return (
     <Ask title={`Rename ${old}`} verb="Rename" act={rename} onClose={onClose}>
@@ -161,7 +162,7 @@ function Move({ targets, first, onDone, onClose }: Props) {
     const said = new Set<string>();
     await work((some) => move(some.map(moveOf), said));
     onDone();
-    return `Moved ${inWords(targets)} to ${pathText(to)}.${[...said].join("")}`;
+    return { text: `Moved ${inWords(targets)} to ${pathText(to)}.${[...said].join("")}`, undo: undoMoves(targets.map(moveOf)) };
   };
   return (
     <Ask title={`Move ${inWords(targets)}`} verb="Move here" act={act} onClose={onClose}>
@@ -171,29 +172,65 @@ function Move({ targets, first, onDone, onClose }: Props) {
   );
 }
 
+async function restore(targets: Target[]) {
+  const { restored, refusals } = await restoreAll(targets.map(({ path, at, replaced }) => ({ path, at: at ?? null, replaced })));
+  if (restored.length === 0) checkRefusals(refusals);
+  const text =
+    refusals.length > 0
+      ? `Restored some items, but ${counted(refusals.length, "item")} failed: ${refusals[0]}`
+      : `Restored ${inWords(targets)}.`;
+  return { text, undo: restored.length > 0 ? undoRestore(restored) : undefined };
+}
+
+function Replace({ targets, onDone, onClose }: Props) {
+  const act = async () => {
+    const report = await restore(targets);
+    onDone();
+    return report;
+  };
+  return (
+    <Ask title={`Restore ${inWords(targets)}`} verb="Restore" act={act} onClose={onClose}>
+      <p>
+        This replaces the current version of {inWords(targets.filter(({ replaced }) => replaced))}. Replaced versions stay in history, so
+        you can restore them later.
+      </p>
+    </Ask>
+  );
+}
+
+const FORMS = { rename: Rename, move: Move, delete: Remove, restore: Replace };
+
 export function useActions(): [Act, ComponentChildren] {
   const [wish, setWish] = useState<Wish>();
-  const [trouble, setTrouble] = useState("");
+  const [trouble, setTrouble] = useState<{ title: string; text: string }>();
+  const fail = (title: string) => (error: unknown) => {
+    say("");
+    setTrouble({ title, text: failure(error).message });
+  };
   const act: Act = (wish) => {
     const [first] = wish.targets;
-    if (wish.verb !== "download") return setWish(wish);
     if (!first) return;
-    download(wish, first).catch((error) => {
-      say("");
-      setTrouble(failure(error).message);
-    });
+    if (wish.verb === "download") {
+      download(wish, first).catch(fail("Nothing was downloaded"));
+    } else if (wish.verb === "restore" && !wish.targets.some(({ replaced }) => replaced)) {
+      wish.onDone?.();
+      say(`Restoring ${inWords(wish.targets)}…`);
+      restore(wish.targets).then(say, fail("Some items could not be restored")).finally(changed);
+    } else {
+      setWish(wish);
+    }
   };
   const first = wish?.targets[0];
-  if (!wish || !first) {
+  if (!wish || !first || wish.verb === "download") {
     const report = trouble && (
-      <Dialog title="Nothing was downloaded" onClose={() => setTrouble("")}>
-        <Trouble text={trouble} />
+      <Dialog title={trouble.title} onClose={() => setTrouble(undefined)}>
+        <Trouble text={trouble.text} />
       </Dialog>
     );
     return [act, report];
   }
   const onClose = () => setWish(undefined);
   if (wish.verb === "share") return [act, <ShareDialog key="share" path={first.path} at={wish.at} onClose={onClose} />];
-  const Form = wish.verb === "rename" ? Rename : wish.verb === "move" ? Move : Remove;
+  const Form = FORMS[wish.verb];
   return [act, <Form key={wish.verb} targets={wish.targets} first={first} onDone={() => wish.onDone?.()} onClose={onClose} />];
 }

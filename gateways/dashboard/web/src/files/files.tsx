@@ -1,5 +1,5 @@
 // The tab of files: one directory at one instant. The URL has `path`, `at`, `from` for a comparison, `open` for a file, `find` for a
-// search, and `sort` with `order`.
+// search, `trash` for what was deleted, and `sort` with `order`.
 
 import { useEffect, useRef, useState } from "preact/hooks";
 import { useLoad } from "../api/load";
@@ -23,6 +23,7 @@ import { useRestore } from "./restore";
 import { Search } from "./search";
 import type { When } from "./slider";
 import { Toolbar } from "./toolbar";
+import { Trash } from "./trash";
 import { Uploads, useDropZone } from "./uploads";
 import "./files.css";
 import "./listing.css";
@@ -110,6 +111,18 @@ function Directory({ path, params, mayRead }: { path: string; params: Params; ma
   const deleted = params.deleted !== "no";
   const sort = SORTS.find((sort) => sort === params.sort) ?? "name";
   const query = { path, at, prefix, deleted, sort, descending: params.order === "down" };
+  if (params.trash) {
+    return (
+      <section class="card files" aria-label="Files">
+        <div class="card-head">
+          <Crumbs path={path} to={(path) => here({ path })} />
+        </div>
+        <Trash key={path} path={path} restore={restore} act={act} />
+        {restoreDialog}
+        {actionDialog}
+      </section>
+    );
+  }
   return (
     <section class="card files" aria-label="Files" {...(mayAdd && dropZone)}>
       {mayRead ? <History path={path} when={when} onMove={move} /> : <div class="clock folded blank" />}
@@ -128,7 +141,7 @@ function Directory({ path, params, mayRead }: { path: string; params: Params; ma
       </div>
       <Uploads />
       {from && <Changes path={path} between={inOrder(from, settled.at)} restore={restore} />}
-      {!from && find && <Search key={find} path={path} text={find} at={settled.at} />}
+      {!from && find && <Search key={find} path={path} text={find} at={settled.at} deleted={deleted} restore={restore} act={act} />}
       {!from && !find && (
         <div class={open ? "panes two" : "panes"}>
           <Listing query={query} open={open} here={here} restore={restore} act={act}>

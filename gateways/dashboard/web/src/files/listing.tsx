@@ -15,7 +15,7 @@ import type { Act } from "./actions";
 import { loadPage, PAGE_MAX, type Page, type Query } from "./pages";
 import { visible } from "./paths";
 import { type Restore, RestoreButton } from "./restore";
-import { Head, type Selection, useSelection } from "./selection";
+import { Head, isRestorable, type Selection, useSelection } from "./selection";
 
 /** As in listing.css. */
 const ROW_HEIGHT = 44;
@@ -85,7 +85,7 @@ function Row({ entry, index, size, total, open, here, restore, selection }: RowP
           aria-label={`Select ${visible(name)}`}
           // Space on the name does the same, so that each row is one stop of the Tab key.
           tabIndex={-1}
-          disabled={deleted}
+          disabled={!selection.isSelectable(entry)}
           checked={isSelected}
           onClick={(event) => selection.toggle(entry, event.shiftKey)}
           onKeyDown={press}
@@ -101,9 +101,7 @@ function Row({ entry, index, size, total, open, here, restore, selection }: RowP
       </span>
       <span class="size">{size !== undefined && bytes(size)}</span>
       <span class="act">
-        {useCan().write && died_at && !entry.moved && !entry.restored && (
-          <RestoreButton path={path} at={at} isTaken={entry.replaced} restore={restore} />
-        )}
+        {useCan().write && isRestorable(entry) && <RestoreButton path={path} at={at} isTaken={entry.replaced} restore={restore} />}
       </span>
     </li>
   );
@@ -134,7 +132,7 @@ function usePages(first: Page, wanted: number) {
 function useSizes({ path, at }: Query, entries: Entry[]) {
   const directories = at ? 0 : entries.filter((entry) => entry.kind === "directory" && !entry.deleted).length;
   const load = async () => {
-    const children = directories > 0 ? (await get("/space", { path, limit: PAGE_MAX })).children : [];
+    const children = directories > 0 ? (await get("/space", { path, limit: PAGE_MAX, history: false })).children : [];
     return new Map(children.filter((child) => !child.deleted).map((child) => [child.path, child.bytes]));
   };
   const totals = useLoad(`${directories > 0} ${path}`, load, TOTALS_REFRESH_MS).data;

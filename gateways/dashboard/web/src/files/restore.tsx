@@ -12,6 +12,7 @@ import { Icon } from "../ui/icon";
 import { say, Trouble } from "../ui/states";
 import { counted } from "../words";
 import { child, nameOf, parent } from "./paths";
+import { restoredTop, undoRestore } from "./undo";
 
 interface Wish {
   path: string;
@@ -25,9 +26,13 @@ export function useRestore(): [Restore, ComponentChildren] {
   const [taken, setTaken] = useState<Wish>();
   const [troubles, setTroubles] = useState<string[]>([]);
   const run = async (body: Wish & { replace?: boolean; to?: string }) => {
-    const { path, files, directories, refused } = await send("post", "/files/restore", { body });
+    const { path, files, directories, refused, existed, parents } = await send("post", "/files/restore", { body });
     setTroubles(refused);
-    return refused.length > 0 ? "" : `Restored ${nameOf(path)}${directories > 0 ? ` with ${counted(files, "file")}` : ""}.`;
+    if (refused.length > 0) return "";
+    const text = `Restored ${nameOf(path)}${directories > 0 ? ` with ${counted(files, "file")}` : ""}.`;
+    return existed && !body.replace
+      ? text
+      : { text, undo: undoRestore([{ path: restoredTop(path, parents), at: null, replaced: existed }]) };
   };
   const restore: Restore = async (wish, isTaken) => {
     if (isTaken) return setTaken(wish);

@@ -7,13 +7,57 @@ import { KindIcon } from "../ui/icon";
 import { Await, Since } from "../ui/states";
 import { Table } from "../ui/table";
 import { bytes, counted } from "../words";
+import type { Act } from "./actions";
 import { nameOf, pathText, visible } from "./paths";
+import type { Restore } from "./restore";
+import { DeletedTable } from "./trash";
 
 const FOUND_MAX = 1000;
+const DELETED_MAX = 200;
 
 type Found = Reply<"/files/search">["entries"][number];
 
-export function Search({ path, text, at }: { path: string; text: string; at?: Instant }) {
+interface Props {
+  path: string;
+  text: string;
+  at?: Instant;
+  /** Whether to search the deleted names too. */
+  deleted: boolean;
+  restore: Restore;
+  act: Act;
+}
+
+const MORE = " There may be more: use a longer search term, or search in a subdirectory.";
+
+/** This search skips the trees in which nothing was deleted, so its results usually arrive first. */
+function DeletedResults({ path, text, restore, act }: Props) {
+  const search = useGet("/files/search", { path, text, deleted: true, limit: DELETED_MAX });
+  const results = ({ entries, complete }: Reply<"/files/search">) =>
+    (entries.length > 0 || !complete) && (
+      <>
+        <p role="status">
+          <b>{counted(entries.length, "deleted item")}</b> for “{text}”.{!complete && MORE}
+        </p>
+        <DeletedTable label="Found among deleted items" entries={entries} empty="" restore={restore} act={act} />
+      </>
+    );
+  return (
+    <div class="stack" aria-busy={!search.isCurrent}>
+      <Await of={search}>{results}</Await>
+    </div>
+  );
+}
+
+export function Search(props: Props) {
+  return (
+    <>
+      {props.deleted && !props.at && <DeletedResults {...props} />}
+      <CurrentResults {...props} />
+    </>
+  );
+}
+
+function CurrentResults({ path, text, at }: Props) {
   const search = useGet("/files/search", { path, text, at, limit: FOUND_MAX });
   const name = (found: Found) => (
     <span class="found">
@@ -35,7 +79,7 @@ export function Search({ path, text, at }: { path: string; text: string; at?: In
           <>
             <p role="status">
               <b>{counted(entries.length, "result")}</b> for “{text}” in <bdi>{path === "/" ? "all files" : nameOf(path)}</bdi> and below.
-              {!complete && " There may be more: use a longer search term, or search in a subdirectory."}
+              {!complete && MORE}
             </p>
             <Table
               label="Found"

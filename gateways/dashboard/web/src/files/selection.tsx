@@ -13,6 +13,7 @@ export type Selection = ReturnType<typeof useSelection>;
 
 const KEYS: Record<string, Verb> = { Delete: "delete", F2: "rename" };
 const ICONS: [Verb, IconName][] = [
+  ["restore", "restore"],
   ["download", "download"],
   ["share", "share"],
   ["rename", "pencil"],
@@ -20,47 +21,55 @@ const ICONS: [Verb, IconName][] = [
   ["delete", "bin"],
 ];
 
+export const isRestorable = (entry: Entry) => entry.died_at !== null && !entry.moved && !entry.restored;
+
 /** Only names that are in `entries` count as selected, so nothing is acted on that the list has dropped. */
 export function useSelection(entries: Entry[], query: Query, isWhole: boolean, act: Act) {
   const [paths, setPaths] = useState<ReadonlySet<string>>(new Set());
   const anchor = useRef<string>(undefined);
   const can = useCan();
+  const isSelectable = (entry: Entry) => !entry.deleted || (can.write && isRestorable(entry));
+  const selectable = entries.filter(isSelectable);
   const living = entries.filter((entry) => !entry.deleted);
-  const chosen = living.filter((entry) => paths.has(entry.path));
-  const isAll = isWhole && chosen.length === living.length;
+  const chosen = selectable.filter((entry) => paths.has(entry.path));
+  const isAll = isWhole && living.every((entry) => paths.has(entry.path));
   const clear = () => setPaths(new Set());
-  const allows = (verb: Verb, number: number) => {
-    const mayChange = can.write && !query.at;
-    return { download: true, share: can.share && number === 1, rename: mayChange && number === 1, move: mayChange, delete: mayChange }[
-      verb
-    ];
+  const allows = (verb: Verb, targets = chosen) => {
+    if (verb === "restore") return can.write && targets.some(isRestorable);
+    if (targets.some((entry) => entry.deleted)) return false;
+    const [mayChange, isOne] = [can.write && !query.at, targets.length === 1];
+    return { download: true, share: can.share && isOne, rename: mayChange && isOne, move: mayChange, delete: mayChange }[verb];
   };
   const toggle = (entry: Entry, isRange: boolean) => {
-    const index = living.indexOf(entry);
+    const index = selectable.indexOf(entry);
     if (index < 0) return;
-    const found = isRange ? living.findIndex(({ path }) => path === anchor.current) : -1;
+    const found = isRange ? selectable.findIndex(({ path }) => path === anchor.current) : -1;
     const other = found < 0 ? index : found;
     const next = new Set(paths);
-    for (const { path } of living.slice(Math.min(index, other), Math.max(index, other) + 1)) {
+    for (const { path } of selectable.slice(Math.min(index, other), Math.max(index, other) + 1)) {
       if (paths.has(entry.path)) next.delete(path);
       else next.add(path);
     }
     anchor.current = entry.path;
     setPaths(next);
   };
-  const run = (verb: Verb, targets = chosen) => act({ verb, targets, at: query.at, isAll: isAll && !query.prefix, onDone: clear });
+  const run = (verb: Verb, all = chosen) => {
+    const targets = verb === "restore" ? all.filter(isRestorable) : all;
+    act({ verb, targets, at: query.at, isAll: isAll && !query.prefix, onDone: clear });
+  };
   /** Without a selection, a key acts on its own row. Returns whether the key was used. */
   const press = (key: string, entry: Entry) => {
     const verb = KEYS[key];
     const targets = chosen.length > 0 ? chosen : living.filter((one) => one === entry);
     if (key === "Escape") clear();
-    else if (verb && targets.length > 0 && allows(verb, targets.length)) run(verb, targets);
+    else if (verb && targets.length > 0 && allows(verb, targets)) run(verb, targets);
     else return false;
     return true;
   };
-  const has = (entry: Entry) => !entry.deleted && paths.has(entry.path);
-  const all = () => setPaths(new Set(living.map((entry) => entry.path)));
-  return { number: chosen.length, isAll, has, toggle, all, clear, allows, run, press };
+  const has = (entry: Entry) => isSelectable(entry) && paths.has(entry.path);
+  // Only restoring works on deleted names, so they are left out unless there are no others.
+  const all = () => setPaths(new Set((living.length > 0 ? living : selectable).map((entry) => entry.path)));
+  return { number: chosen.length, isAll, isSelectable, has, toggle, all, clear, allows, run, press };
 }
 
 interface Props {
@@ -125,7 +134,7 @@ export function Head({ page, selection, onAll, here }: Props) {
       {isAny ? (
         <>
           <b role="status">{count(number)} selected</b>
-          {ICONS.filter(([verb]) => selection.allows(verb, number)).map(button)}
+          {ICONS.filter(([verb]) => selection.allows(verb)).map(button)}
         </>
       ) : (
         <Sorts page={page} here={here} />

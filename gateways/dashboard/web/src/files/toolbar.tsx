@@ -1,8 +1,10 @@
 // The buttons that act on the open directory.
 
+import type { FunctionComponent } from "preact";
 import { useState } from "preact/hooks";
 import { send } from "../api/request";
 import type { Instant } from "../api/types";
+import { go, link } from "../route";
 import { useCan } from "../shell/session";
 import { Ask } from "../ui/ask";
 import { Icon } from "../ui/icon";
@@ -10,6 +12,7 @@ import { Menu } from "../ui/menu";
 import type { Act } from "./actions";
 import { child } from "./paths";
 import { Policies } from "./policies";
+import { Rollback } from "./rollback";
 import { Snapshots } from "./snapshots";
 import { UploadButton } from "./uploads";
 
@@ -28,12 +31,18 @@ function NewDirectory({ path, onClose }: { path: string; onClose: () => void }) 
   );
 }
 
-const DIALOGS = { directory: NewDirectory, snapshots: Snapshots, policies: Policies };
+interface DialogProps {
+  path: string;
+  at?: Instant;
+  onClose: () => void;
+}
+
+const DIALOGS = { directory: NewDirectory, snapshots: Snapshots, policies: Policies, rollback: Rollback };
 
 export function Toolbar({ path, at, act }: { path: string; at?: Instant; act: Act }) {
   const can = useCan();
   const [open, setOpen] = useState<keyof typeof DIALOGS>();
-  const Open = open && DIALOGS[open];
+  const Open: FunctionComponent<DialogProps> | undefined = open && DIALOGS[open];
   const whole = (verb: "download" | "share") => () => act({ verb, targets: [{ path, kind: "directory" }], at });
   return (
     <>
@@ -46,6 +55,16 @@ export function Toolbar({ path, at, act }: { path: string; at?: Instant; act: Ac
           </button>
         </>
       )}
+      {can.write && at && (
+        <button type="button" aria-label="Restore all of this directory" onClick={() => setOpen("rollback")}>
+          <Icon name="restore" />
+          <span class="word">Restore all</span>
+        </button>
+      )}
+      <button type="button" aria-label="Trash" onClick={() => go(link("files", { path, trash: "yes" }))}>
+        <Icon name="bin" />
+        <span class="word">Trash</span>
+      </button>
       <Menu
         label="More for this directory"
         items={[
@@ -58,7 +77,7 @@ export function Toolbar({ path, at, act }: { path: string; at?: Instant; act: Ac
         <Icon name="more" />
         <span class="word">More</span>
       </Menu>
-      {Open && <Open path={path} onClose={() => setOpen(undefined)} />}
+      {Open && <Open path={path} at={at} onClose={() => setOpen(undefined)} />}
     </>
   );
 }

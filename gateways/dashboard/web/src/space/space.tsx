@@ -118,7 +118,7 @@ function Totals({ usage }: { usage: Usage }) {
         note={`${counted(usage.files, "file")} in ${counted(usage.directories, "directory", "directories")}`}
       />
       <Figure label="History" colour="past" value={bytes(pastOnly(usage))} note={freed || "deleted and replaced files"} />
-      <Figure label="Snapshots" colour="pinned" value={bytes(usage.snapshot_bytes)} note="used only by snapshots" />
+      <Figure label="Snapshots" colour="pinned" value={bytes(usage.snapshot_bytes)} note="history that snapshots or locks keep" />
       <Figure label="Quota" value={limits || "None"} note={joined([mark?.[1], others]) || "no limit is set here"} level={mark?.[0]} />
     </dl>
   );

@@ -5,7 +5,7 @@ import { useState } from "preact/hooks";
 import { changed } from "../api/load";
 import { failure } from "../api/request";
 import { Dialog } from "./dialog";
-import { say, Trouble } from "./states";
+import { type Report, say, Trouble } from "./states";
 
 interface Props {
   title: string;
@@ -13,7 +13,7 @@ interface Props {
   verb?: string;
   isRisky?: boolean;
   /** Gets the form's fields by name, and returns the words that report the success. */
-  act: (field: (name: string) => string) => Promise<string>;
+  act: (field: (name: string) => string) => Promise<Report>;
   onClose: () => void;
   /** Called after a success instead of `onClose`. */
   onDone?: () => void;

@@ -1,11 +1,13 @@
 // What is shown while data loads or has failed to, and after an action.
 
 import type { ComponentChildren } from "preact";
-import { useEffect, useState } from "preact/hooks";
-import type { Loaded } from "../api/load";
+import { useEffect, useRef, useState } from "preact/hooks";
+import { changed, type Loaded } from "../api/load";
+import { failure } from "../api/request";
 import { since, toMs } from "../api/time";
 import type { Instant } from "../api/types";
 import { capital, moment, SECOND } from "../words";
+import { Dialog } from "./dialog";
 import { Sentence } from "./parts";
 
 export const Loading = () => (
@@ -50,21 +52,67 @@ export function Since({ at }: { at: Instant }) {
 }
 
 const SAID_MS = 6 * SECOND;
-let show = (_: { text: string }) => {};
+/** People need longer to notice a mistake than to read a message. */
+const UNDO_MS = 30 * SECOND;
+
+/** What an action has done. `undo` takes it back, and reports that in turn. */
+export type Report = string | { text: string; undo?: () => Promise<Report> };
+
+let show = (_: Exclude<Report, string>) => {};
 
 /** Reports what an action has done, also to screen readers. */
-export const say = (text: string) => show({ text });
+export const say = (report: Report) => show(typeof report === "string" ? { text: report } : report);
+
+/** Fields and dialogs keep Ctrl+Z for themselves. */
+const isUndoKey = (event: KeyboardEvent) =>
+  (event.ctrlKey || event.metaKey) &&
+  !event.shiftKey &&
+  event.key === "z" &&
+  !(event.target as Element).closest("input:not([type=checkbox]), textarea, dialog");
 
 export function Said() {
-  const [said, setSaid] = useState({ text: "" });
+  const [said, setSaid] = useState<Exclude<Report, string>>({ text: "" });
+  const [trouble, setTrouble] = useState("");
+  const button = useRef<HTMLButtonElement>(null);
   show = setSaid;
+  const undo = async () => {
+    if (!said.undo) return;
+    say("Undoing…");
+    try {
+      say(await said.undo());
+    } catch (error) {
+      say("");
+      setTrouble(failure(error).message);
+    }
+    changed();
+  };
   useEffect(() => {
-    const timer = setTimeout(() => said.text && setSaid({ text: "" }), SAID_MS);
-    return () => clearTimeout(timer);
+    const hide = () => said.text && !button.current?.matches(":hover, :focus") && setSaid({ text: "" });
+    const timer = setInterval(hide, said.undo ? UNDO_MS : SAID_MS);
+    const press = (event: KeyboardEvent) => isUndoKey(event) && undo();
+    addEventListener("keydown", press);
+    return () => {
+      clearInterval(timer);
+      removeEventListener("keydown", press);
+    };
   }, [said]);
   return (
     <div class="said" role="status">
-      {said.text && <p>{said.text}</p>}
+      {said.text && (
+        <p>
+          <span>{said.text}</span>
+          {said.undo && (
+            <button ref={button} type="button" class="small" aria-keyshortcuts="Control+Z" title="Ctrl+Z" onClick={undo}>
+              Undo
+            </button>
+          )}
+        </p>
+      )}
+      {trouble && (
+        <Dialog title="Not everything was undone" onClose={() => setTrouble("")}>
+          <Trouble text={trouble} />
+        </Dialog>
+      )}
     </div>
   );
 }
