@@ -50,6 +50,7 @@ pub const OF_SUITE: &[Need] = &[
             "^hosts::loans::fsx::",
             "^foreign::cloud::tiers::spans_move_to_the_bucket_and_back",
             "^foreign::cloud::others::.*s3fs",
+            "^foreign::s3::history_space::(figures|advice)",
             "^foreign::s3::(clients::s3fs|doors::|sdk::version_listings|sdk::objects_and_files)",
         ],
     },
@@ -63,6 +64,7 @@ pub const OF_SUITE: &[Need] = &[
         probe: "truncate -s 16M image; mkfs.ext4 -qF image; mkdir disk; unshare --mount mount -o loop image disk",
         tests: &[
             "^upgrade::",
+            "^foreign::s3::history_space::advice",
             "^root::(drives|full_disk|heavy_crash|limits)::",
             "^root::mount::(cache::frozen_|outages::(dead_)?cache_disk|suites::|waiting::closed_)",
             "^root::mount::journal::(power_cut|.*disk_hangs)",
@@ -123,6 +125,7 @@ pub const OF_SUITE: &[Need] = &[
         probe: "curl --version; openssl version",
         tests: &[
             "^hosts::dashboard::",
+            "^foreign::s3::history_space::",
             "^hosts::starting::systemd_units",
             "^root::(access::python|containers|monitoring|quotas)::",
             "^foreign::(cloud|manual|s3)::",

@@ -13,6 +13,7 @@ mod crowd;
 mod doors;
 mod from_minio;
 mod guard;
+mod history_space;
 mod little_memory;
 mod model;
 mod programs;
