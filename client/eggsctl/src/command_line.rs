@@ -40,15 +40,21 @@ pub struct EggsctlCli {
 /// command.
 pub fn parse(mut arguments: Vec<OsString>) -> Result<EggsctlCli, (&'static str, ConfigError)> {
     let cli = short_help::try_parse(&arguments).unwrap_or_else(|error| error.exit());
-    if arguments.iter().any(|argument| moment::bare_minutes(argument).is_some()) {
+    // A background process gets its arguments from the process that the user has started.
+    let is_typed = match &cli.command {
+        Command::Mount(mount) => mount.is_typed(),
+        Command::Up(up) => up.is_typed(),
+        _ => true,
+    };
+    if is_typed && arguments.iter().any(|argument| moment::bare_minutes(argument).is_some()) {
         let command = EggsctlCli::command();
         if let Ok(given) = command.clone().try_get_matches_from(&arguments) {
             moment::note_minutes(&command, &given);
         }
     }
     let (name, prefix) = match &cli.command {
-        Command::Mount(mount) if mount.is_typed() => ("mount", "EGGS_MOUNT_"),
-        Command::Up(up) if up.is_typed() => ("up", "EGGS_UP_"),
+        Command::Mount(_) if is_typed => ("mount", "EGGS_MOUNT_"),
+        Command::Up(_) if is_typed => ("up", "EGGS_UP_"),
         _ => return Ok(cli),
     };
     let mut all = EggsctlCli::command();
