@@ -52,6 +52,7 @@ mod directory_paths;
 mod entries;
 mod error;
 mod find;
+mod find_options;
 mod follow;
 mod get;
 pub mod glob;
@@ -119,7 +120,7 @@ pub use directory_paths::DirectoryPaths;
 pub use eggs_glob::Pattern;
 pub use entries::{Change, Difference, ListedEntry, Totals};
 pub use error::{About, Error, ErrorKind, Failed, Hint, Result, posix_words};
-pub use find::FindOptions;
+pub use find_options::FindOptions;
 pub use follow::{FollowOptions, Follower, Round};
 #[doc(hidden)]
 pub use has_file::has_file;
