@@ -387,7 +387,7 @@ fn undelete_dry_run_lists_what_would_be_restored() {
     assert_eq!(ctl.names("/"), ["e"]);
 
     // A dry run also reports which entries would not be restored, and why.
-    ctl.ok("undelete /d");
+    ctl.run(["undelete", "/d"]).code(0).says(&["3 files in it are still deleted"]);
     put(&ctl, "/d/taken", "by another");
     let words = format!("undelete -r --at {then} /d");
     let dry = ctl.run(format!("{words} -n").split_whitespace()).code(1);

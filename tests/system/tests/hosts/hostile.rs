@@ -398,7 +398,7 @@ fn wrong_in_one_way(shard: SocketAddr, crossdir: SocketAddr, registry: SocketAdd
 type Operations = [&'static [u32]; 4];
 /// Operations that anyone may request in an open cluster. All others need the cluster secret.
 const OPEN: Operations = [
-    &[3, 4, 5, 6, 7, 8, 9, 11, 15, 16, 80, 81, 82, 90, 91, 92, 180, 181, 182, 320],
+    &[3, 4, 5, 6, 7, 8, 9, 11, 15, 16, 80, 81, 82, 90, 91, 92, 180, 181, 182, 320, 750],
     &[2, 3, 4, 5, 6, 20, 21, 40, 41],
     &[2, 3, 4, 15, 16, 17, 19, 20, 170, 172, 174, 175, 176, 190, 191, 192, 193, 194, 220, 235, 435, 436, 437],
     &[

@@ -195,7 +195,7 @@ fn destructive_commands_print_the_resolved_time() {
     ctl.refused("purge / --older-than 6mo", &["nothing to purge", "(6 months ago)"]);
     ctl.refused("purge / --older-than 1ns", &["would purge 1 file deleted before"]);
     ctl.refused("purge / --older-than 2020-01-01", &["2020-01-01 00:00"]);
-    assert!(ctl.ok("snapshot create --for 6m a /").text().contains("(in 6 minutes)"));
+    assert!(ctl.ok("snapshot create --for 6min a /").text().contains("(in 6 minutes)"));
     assert!(ctl.ok("snapshot create --for 2099-01-01 b /").text().contains("expires at 2099-01-01 00:00"));
     let set = ctl.run(["policy", "set", "/d", "expire=6m", "keep=6mo"]).code(0).text();
     assert!(
