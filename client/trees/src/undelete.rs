@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use eggs_client::{Client, ClientError, Death, Refusal, Replace};
+use eggs_client::{Client, ClientError, Death, ListOptions, Refusal, Replace};
 use eggs_proto::{InodeId, Time};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
@@ -210,7 +210,7 @@ async fn living_directory(
         return Ok(None);
     }
     if at.is_unset() {
-        let undone = unless_refused(client.undone_removal(path).await).about(path)?.flatten();
+        let undone = unless_refused(undone_removal(client, path).await).about(path)?.flatten();
         return Ok(
             undone.map(|(inode, since, until)| (inode, Some(UndeletedContents::Removed { since, until })))
         );
@@ -226,6 +226,36 @@ async fn living_directory(
         }
         _ => Ok(None),
     }
+}
+
+/// Like [`Client::undone_removal`], but estimates the start of a removal that has not recorded it. Only the top
+/// directory of `eggsctl rm -r` has that record.
+async fn undone_removal(
+    client: &Client,
+    path: &ClusterPath,
+) -> eggs_client::Result<Option<(InodeId, Time, Time)>> {
+    let recorded = client.undone_removal(path).await?;
+    let inode = client.stat(path).await?.inode;
+    if recorded.is_some() || !inode.is_directory() {
+        return Ok(recorded);
+    }
+    let mut deaths = client.list_deaths(path, Time::ZERO).await?;
+    let mut last = None;
+    while let Some(death) = deaths.next().await? {
+        if death.target == inode {
+            last = Some(death);
+        }
+    }
+    let Some(death) = last else { return Ok(None) };
+    // A directory that still had entries then was moved away and back, not removed.
+    let mut entries =
+        client.at(Time(death.died_at.0.saturating_sub(1))).list_inode(inode, ListOptions::default());
+    while let Some(page) = entries.next_page().await? {
+        if !page.is_empty() {
+            return Ok(None);
+        }
+    }
+    Ok(Some((inode, client.removal_began(&death).await?, death.died_at)))
 }
 
 /// Restores a removed directory to the path. In a recursive call, the directory may already be at the path

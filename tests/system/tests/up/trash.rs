@@ -54,6 +54,11 @@ fn deleted_names_are_found_and_restored_inside_deleted_directories() {
     let note = ctl.run(["undelete", "/t/gone"]).code(0).stderr;
     assert!(note.contains("3 files in it are still deleted; `eggsctl undelete -r /t/gone`"), "{note}");
 
+    let note = ctl.run(["undelete", "/t/gone/deep"]).code(0).stderr;
+    assert!(note.contains("`eggsctl undelete -r /t/gone/deep`"), "{note}");
+    ctl.ok("undelete -r /t/gone/deep");
+    assert_eq!(ctl.names("/t/gone/deep"), ["b.jpg", "c.txt"]);
+
     // A name that looks like a pattern is read literally if there is or was such a name.
     ctl.ok("mkdir -p /p[1]/old");
     put(&ctl, "/p[1]/a.jpg /p[1]/old/b[1] /p[1]/old/b1");
