@@ -70,7 +70,7 @@ pub fn close_advice(shuckle: &[String]) -> String {
 
 /// Prints how to free space after the cluster has rejected a write because it is full.
 pub async fn explain_history(context: &CommandContext) {
-    const GENERAL: &str = "deleted files use space until garbage collection (`eggsctl gc status`); `eggsctl purge` removes them immediately";
+    const GENERAL: &str = "deleted files use space until garbage collection (`eggsctl gc status`); `eggsctl purge` removes them immediately, and their space is free within two minutes";
     let Ok(trees) = context.trees().await else { return };
     let advice = trees.full_cluster_advice(&eggs_trees::ClusterPath::root()).await;
     context.out.remark(advice.as_deref().unwrap_or(GENERAL));

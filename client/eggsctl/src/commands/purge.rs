@@ -214,7 +214,7 @@ impl PurgeArgs {
                 count(shared_files, "file", "files")
             ),
             (Some(counted), true) => format!("purged {counted}"),
-            (Some(counted), false) if shared_files > 0 => format!(
+            (Some(counted), false) if shared_bytes > 0 => format!(
                 "would purge {counted}; {} would remain stored while other files share that data; add --yes to confirm",
                 size(shared_bytes)
             ),
