@@ -32,8 +32,8 @@ use crate::path::stat_behind_links;
 use crate::run::OperationRun;
 use crate::sync::patterns::prefixes::TopPrefixes;
 use crate::{
-    About as _, ClusterPath, Error, Event, Failed, Hint, Location, NotKept, Operation, Progress, Result,
-    SyncChange, SyncOptions, Synced, TreePath, Trees,
+    About as _, ClusterPath, Error, Failed, Hint, Location, NotKept, Operation, Progress, Result, SyncChange,
+    SyncOptions, Synced, TreePath, Trees,
 };
 
 /// Unit of the memory budget that all files being copied share. The budget is `MEMORY_UNITS` units, and every
@@ -279,13 +279,11 @@ impl BucketSyncJob {
         self.memory.acquire_many(bytes.div_ceil(MEMORY_UNIT).clamp(1, MEMORY_UNITS) as u32).await.ok()
     }
 
-    /// Reports the change if this is a dry run. Returns whether it is a dry run.
+    /// Reports the change. Returns whether it is a dry run.
     fn is_planned(&self, change: SyncChange, key: &str) -> Result<bool> {
-        if self.options.dry_run {
-            let directory = if key.is_empty() { Some(".") } else { key.strip_suffix('/') };
-            let path = directory.unwrap_or(key).as_bytes();
-            self.run.report(Event::WouldSync { change, path, is_directory: directory.is_some() })?;
-        }
+        let directory = if key.is_empty() { Some(".") } else { key.strip_suffix('/') };
+        let path = directory.unwrap_or(key).as_bytes();
+        self.run.report(change.event(self.options.dry_run, path, directory.is_some()))?;
         Ok(self.options.dry_run)
     }
 

@@ -287,7 +287,7 @@ impl CopyTree {
         } else {
             sending.run().await?;
         }
-        self.transfer.copied(file.size());
+        self.transfer.copied(to, file.size());
         Ok(())
     }
 
@@ -328,7 +328,7 @@ impl CopyTree {
             }
         };
         give_more(self.transfer.client(), made, more).await.about(to)?;
-        self.transfer.copied(0);
+        self.transfer.copied(to, 0);
         Ok(())
     }
 
@@ -368,7 +368,7 @@ impl CopyTree {
     ) -> Result<bool> {
         let copy = |entry: Entry| {
             let original = LinkedFile::of_entry(&entry).filter(|_| self.exactly);
-            let name = (CopyName::in_cluster(into, &entry.name), self.replace);
+            let name = (CopyName::in_cluster(into, &entry.name, to.join(&entry.name)), self.replace);
             let copy = self.copy_entry(source, from.join(&entry.name), to.join(&entry.name), into, entry);
             self.transfer.copy_or_link((original, 0), name, Box::pin(copy))
         };

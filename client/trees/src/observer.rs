@@ -73,6 +73,12 @@ pub enum Event<'a> {
     Retrying(&'a Error),
     /// A dry run of a sync would change this path below the destination.
     WouldSync { change: SyncChange, path: &'a [u8], is_directory: bool },
+    /// A sync is about to change this path below the destination.
+    Syncing { change: SyncChange, path: &'a [u8], is_directory: bool },
+    /// The copy of a file or link is complete, and has this path.
+    Copied { path: &'a str },
+    /// [`Trees::remove`](crate::Trees::remove) has removed this entry.
+    Removed { path: &'a TreePath },
     /// This file in the cluster has lost data, so a sync replaces it although it looks like its original.
     Damaged { path: &'a str },
     /// [`CopyOptions::salvage`](crate::CopyOptions::salvage) has written a copy of `size` bytes to `local`,
@@ -90,6 +96,17 @@ pub enum SyncChange {
     /// The entry is copied again, or its attributes are set.
     Update,
     Remove,
+}
+
+impl SyncChange {
+    /// Returns the event that reports this change.
+    pub(crate) fn event(self, is_dry_run: bool, path: &[u8], is_directory: bool) -> Event<'_> {
+        if is_dry_run {
+            Event::WouldSync { change: self, path, is_directory }
+        } else {
+            Event::Syncing { change: self, path, is_directory }
+        }
+    }
 }
 
 /// The reason why the copy of a large file starts over.

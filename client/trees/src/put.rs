@@ -255,7 +255,7 @@ async fn put_stream(
     let own = transfer.client().own_attributes(0);
     let new = transfer.client().make(&to).owner(own.uid, own.gid).replace(*replace).inherit();
     let put = new.progress(transfer.progress.counter(0, 1.0)).file_from_stream(input).await;
-    transfer.copied(put.map_err(|error| Error::of_copy(name, &to, error))?.size);
+    transfer.copied(&to, put.map_err(|error| Error::of_copy(name, &to, error))?.size);
     Ok(())
 }
 

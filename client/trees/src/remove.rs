@@ -11,7 +11,7 @@ use crate::error::{unless_missing, unless_refused};
 use crate::options::options;
 use crate::run::OperationRun;
 use crate::walk::{self, Entered, Visitor};
-use crate::{About, ClusterPath, Error, Hint, Operation, Result, TreePath, Trees};
+use crate::{About, ClusterPath, Error, Event, Hint, Operation, Result, TreePath, Trees};
 
 /// Maximum number of names in one request.
 const NAMES_AT_ONCE: usize = 256;
@@ -63,7 +63,7 @@ async fn remove(
     }
     let Err(error) = client.unlink(path).await else {
         removed.files += 1;
-        return Ok(());
+        return run.report(Event::Removed { path: &path.into() });
     };
     match error.refusal() {
         Some(Refusal::NotFound) if options.ignore_missing => Ok(()),
@@ -152,17 +152,13 @@ impl Visitor for RemoveTree {
         entered.broken |= self.count(node, &last, removed)?;
         // A refused removal is retried when the walk leaves the directory, and reported then.
         node.gone = unless_refused(gone).about(&node.path)?.is_some() && name.is_some();
-        self.done.lock().directories += u64::from(node.gone);
-        Ok(())
+        if node.gone { self.count_directory(node) } else { Ok(()) }
     }
 
     async fn leave(&self, node: &RemovalDirectory, broken: bool) -> Result {
         let Some(name) = node.path.name().filter(|_| !broken && !node.gone) else { return Ok(()) };
         match node.parent.rmdir(name).await {
-            Ok(_) => {
-                self.done.lock().directories += 1;
-                Ok(())
-            }
+            Ok(_) => self.count_directory(node),
             Err(error) if error.is_not_found() && (self.force || !node.named) => Ok(()),
             Err(error) => Err(Error::of(&node.path, error)),
         }
@@ -170,6 +166,11 @@ impl Visitor for RemoveTree {
 }
 
 impl RemoveTree {
+    fn count_directory(&self, node: &RemovalDirectory) -> Result {
+        self.done.lock().directories += 1;
+        self.run.report(Event::Removed { path: &node.path })
+    }
+
     /// Counts the files of a directory that were removed. Returns true if some were refused.
     fn count(
         &self,
@@ -181,7 +182,11 @@ impl RemoveTree {
         for (name, removed) in names.iter().zip(removed) {
             // Another program may have removed the file already.
             match unless_missing(removed) {
-                Ok(removed) => self.done.lock().files += u64::from(removed.is_some()),
+                Ok(None) => {}
+                Ok(Some(())) => {
+                    self.done.lock().files += 1;
+                    self.run.report(Event::Removed { path: &node.path.join(name) })?;
+                }
                 Err(error) => refused |= self.run.is_refused(Err(Error::of(node.path.join(name), error)))?,
             }
         }

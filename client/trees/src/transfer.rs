@@ -59,8 +59,9 @@ impl Transfer {
         self.summary.lock()
     }
 
-    /// Records that a file of this size has been copied completely and has its final name.
-    pub(crate) fn copied(&self, bytes: u64) {
+    /// Records that a file of this size has been copied completely and has its final name, `path`.
+    pub(crate) fn copied(&self, path: impl Display, bytes: u64) {
+        self.inform(Event::Copied { path: &path.to_string() });
         self.progress.files(1);
         let mut summary = self.summary();
         summary.files += 1;
@@ -73,7 +74,7 @@ impl Transfer {
         self.summary().not_kept += not_kept;
     }
 
-    /// Reports an event about a large file. Copying that file continues even if the observer has stopped.
+    /// Reports an event about a file. Copying that file continues even if the observer has stopped.
     pub(crate) fn inform(&self, event: Event<'_>) {
         let _ = self.run.report(event);
     }

@@ -57,7 +57,7 @@ struct SmallDownload {
 
 /// The task that writes a batch of small files, which yields the result of [`SmallDownload::write`] for each
 /// file.
-type Writing = JoinHandle<Vec<Result<u64>>>;
+type Writing = JoinHandle<Vec<Result<(PathBuf, u64)>>>;
 
 impl Downloader {
     /// Copies files and links of a directory. Returns true if some were refused.
@@ -100,7 +100,7 @@ impl Downloader {
                 .flat_map(xattrs::of)
                 .any(|(name, _)| !xattrs::is_location_specific(&name));
             self.transfer.note_not_kept(&path, NotKept { xattrs: has_xattrs.into(), ..NotKept::default() });
-            self.transfer.copied(0);
+            self.transfer.copied(local.display(), 0);
             return Ok(());
         }
         if let Some(special) = entry.target.special_file() {
@@ -137,7 +137,7 @@ impl Downloader {
             return Ok(Some(Error::refused(local.display(), format!("only root can create a {special}"))));
         };
         self.transfer.note_not_kept(local.display(), not_kept);
-        self.transfer.copied(0);
+        self.transfer.copied(local.display(), 0);
         Ok(None)
     }
 
@@ -205,9 +205,9 @@ impl Downloader {
     async fn written(&self, batch: Writing) -> Result<bool> {
         let mut broken = false;
         for file in batch.await.map_err(Error::of_task)? {
-            broken |= self.transfer.run.is_refused(file.map(|bytes| {
+            broken |= self.transfer.run.is_refused(file.map(|(local, bytes)| {
                 self.transfer.progress.bytes(bytes);
-                self.transfer.copied(bytes);
+                self.transfer.copied(local.display(), bytes);
             }))?;
         }
         Ok(broken)
@@ -231,7 +231,7 @@ impl Downloader {
                 {
                     return Err(fetch_error(&self.transfer, path, &file, &local, error).await);
                 }
-                self.transfer.copied(file.size());
+                self.transfer.copied(local.display(), file.size());
                 Ok(())
             }
             _ => self.fetch(path, file, behind_links(local.clone()).about(local.display())?).await,
@@ -258,14 +258,14 @@ impl Downloader {
             LocalFileAttributes::of(file.metadata()).give_to(&output).about(local.display())?,
         );
         partial.rename(&local, self.no_clobber).about(local.display())?;
-        self.transfer.copied(file.size());
+        self.transfer.copied(local.display(), file.size());
         Ok(())
     }
 }
 
 impl SmallDownload {
     /// Writes the file. Returns its size.
-    fn write(self, transfer: &Transfer, no_clobber: bool) -> Result<u64> {
+    fn write(self, transfer: &Transfer, no_clobber: bool) -> Result<(PathBuf, u64)> {
         let SmallDownload { local, metadata, contents } = self;
         let write = || {
             if no_clobber && local.symlink_metadata().is_ok() {
@@ -278,6 +278,6 @@ impl SmallDownload {
             partial.rename(&local, no_clobber).map(|()| not_kept)
         };
         transfer.note_not_kept(local.display(), write().about(local.display())?);
-        Ok(contents.len() as u64)
+        Ok((local, contents.len() as u64))
     }
 }

@@ -95,7 +95,7 @@ pub(crate) async fn fetch_resumable(
     };
     note.remove();
     named.about(local.display())?;
-    transfer.copied(file.size());
+    transfer.copied(local.display(), file.size());
     Ok(true)
 }
 

@@ -76,7 +76,7 @@ impl Downloader {
     ) -> Result {
         let size = file.size();
         if missing.is_empty() {
-            self.transfer.copied(size);
+            self.transfer.copied(local.display(), size);
             return Ok(());
         }
         self.transfer.run.report(Event::Salvaged { path, local, size, missing })?;

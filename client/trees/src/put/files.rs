@@ -118,7 +118,7 @@ impl Uploader {
     /// Copies a non-directory entry, or hard-links it if another of its names has already been copied.
     async fn put_or_link(&self, directory: &Directory, path: &ClusterPath, file: LocalFile) -> Result {
         let original = (LinkedFile::of_local(&file.metadata), file.metadata.len());
-        let to = (CopyName::in_cluster(directory, &file.name), self.replace);
+        let to = (CopyName::in_cluster(directory, &file.name, path.join(&file.name)), self.replace);
         let copy = if file.metadata.is_file() {
             self.put_large(directory, path, file).boxed()
         } else {
@@ -146,7 +146,7 @@ impl Uploader {
         };
         let path = path.join(&file.name);
         give_more(self.transfer.client(), made.about(&path)?, more).await.about(&path)?;
-        self.transfer.copied(0);
+        self.transfer.copied(&path, 0);
         Ok(())
     }
 
@@ -173,7 +173,7 @@ impl Uploader {
             share: stored.min(1.0),
         };
         sending.run().await?;
-        self.transfer.copied(file.metadata.len());
+        self.transfer.copied(&to, file.metadata.len());
         Ok(())
     }
 
@@ -211,7 +211,7 @@ impl Uploader {
         drop(room);
         for ((name, bytes), answer) in sent.into_iter().zip(answers) {
             let counted = answer.map(|_| {
-                self.transfer.copied(bytes);
+                self.transfer.copied(path.join(&name), bytes);
                 progress.bytes(bytes);
             });
             refused |= run.is_refused(counted.map_err(|error| Error::of(path.join(&name), error)))?;

@@ -200,7 +200,9 @@ impl Copier {
         let Some(original) = original else { return false };
         let name = match to {
             WriteEnd::Local(path) => CopyName::Local(path.join(OsStr::from_bytes(&item.name))),
-            WriteEnd::Cluster(directory, _) => CopyName::in_cluster(directory, &item.name),
+            WriteEnd::Cluster(directory, path) => {
+                CopyName::in_cluster(directory, &item.name, path.join(&item.name))
+            }
             WriteEnd::Nothing | WriteEnd::Named(..) => return false,
         };
         self.transfer.lacks_link(original, name).await

@@ -22,7 +22,7 @@ use super::{repair, rollback};
 use crate::local::partial::is_partial;
 use crate::transfer::Transfer;
 use crate::walk::{Entered, Visitor};
-use crate::{About, Error, Event, Result, SyncChange, Synced, TreePath, local, placeholders};
+use crate::{About, Error, Result, SyncChange, Synced, TreePath, local, placeholders};
 
 pub(crate) struct SyncTree {
     pub(crate) options: SyncOptions,
@@ -108,7 +108,7 @@ impl NameSet {
 }
 
 impl SyncTree {
-    /// Reports a change if this is a dry run. Returns true in a dry run.
+    /// Reports a change. Returns true in a dry run.
     pub(crate) fn planned(
         &self,
         change: SyncChange,
@@ -116,11 +116,9 @@ impl SyncTree {
         name: &[u8],
         is_directory: bool,
     ) -> Result<bool> {
-        if self.options.dry_run {
-            let path = above.join(name).to_bytes();
-            let path = path.strip_prefix(b"/").unwrap_or(&path);
-            self.copier.transfer.run.report(Event::WouldSync { change, path, is_directory })?;
-        }
+        let path = above.join(name).to_bytes();
+        let path = path.strip_prefix(b"/").unwrap_or(&path);
+        self.copier.transfer.run.report(change.event(self.options.dry_run, path, is_directory))?;
         Ok(self.options.dry_run)
     }
 

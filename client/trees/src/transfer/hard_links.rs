@@ -85,20 +85,21 @@ impl HardLinkFileId {
 #[derive(Debug)]
 pub(crate) enum CopyName {
     Local(PathBuf),
-    Cluster(Directory, Bytes),
+    /// The directory, the name in it, and the whole path for messages.
+    Cluster(Directory, Bytes, String),
 }
 
 impl CopyName {
     /// Creates a name in a cluster directory. `name` is copied, because it may be a slice that would keep a
     /// whole listing page in memory.
-    pub(crate) fn in_cluster(directory: &Directory, name: &[u8]) -> CopyName {
-        CopyName::Cluster(directory.clone(), Bytes::copy_from_slice(name))
+    pub(crate) fn in_cluster(directory: &Directory, name: &[u8], path: impl ToString) -> CopyName {
+        CopyName::Cluster(directory.clone(), Bytes::copy_from_slice(name), path.to_string())
     }
 
     async fn file(&self) -> Option<HardLinkFileId> {
         match self {
             CopyName::Local(path) => HardLinkFileId::at(path),
-            CopyName::Cluster(directory, name) => directory
+            CopyName::Cluster(directory, name, _) => directory
                 .lookup(name)
                 .await
                 .ok()
@@ -129,7 +130,7 @@ impl HardLinks {
         let mut firsts = self.firsts.lock();
         let can_link = match to {
             CopyName::Local(_) => !self.are_unsupported.load(Relaxed),
-            CopyName::Cluster(directory, _) => directory.allows_hard_links(),
+            CopyName::Cluster(directory, _, _) => directory.allows_hard_links(),
         };
         let has_room = firsts.len() < FILES_MAX || firsts.contains_key(&original);
         (can_link && has_room).then(|| firsts.entry(original).or_default().clone())
@@ -144,7 +145,7 @@ impl HardLinks {
         replace: Replace,
     ) -> bool {
         match (first, to) {
-            (CopyName::Cluster(from, name), CopyName::Cluster(to, new_name)) => {
+            (CopyName::Cluster(from, name, _), CopyName::Cluster(to, new_name, _)) => {
                 let version = InodeId(file.0);
                 // A file that replaces the first copy inherits its identity, so link by identity only if the
                 // exact version cannot be linked, which is when it is on another shard than the directory.
@@ -190,7 +191,10 @@ impl Transfer {
             };
             if self.hard_links.link(copied, &to, replace).await {
                 self.progress.expect_fewer_bytes(size);
-                self.copied(0);
+                match &to {
+                    CopyName::Local(path) => self.copied(path.display(), 0),
+                    CopyName::Cluster(.., path) => self.copied(path, 0),
+                }
                 return Ok(());
             }
         }
