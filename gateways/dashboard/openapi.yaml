@@ -28,6 +28,7 @@ paths:
               properties:
                 token: {type: string}
                 login: {type: string, description: The login printed by `eggsctl user add`. Send either this or `token`.}
+                remember: {type: boolean, description: 'If false, the session lasts a day instead of 30 days.'}
       responses:
         '200':
           description: OK
@@ -40,6 +41,70 @@ paths:
         '200':
           description: OK
           content: {application/json: {schema: {$ref: '#/components/schemas/Done'}}}
+        default: {$ref: '#/components/responses/Error'}
+  /sessions:
+    get:
+      summary: The browser sessions on this host, newest first. An admin sees those of all users.
+      x-role: none
+      responses:
+        '200':
+          description: OK
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [sessions]
+                properties:
+                  sessions:
+                    type: array
+                    items:
+                      type: object
+                      required: [id, user, browser, current, began_at, used_at, expires_at]
+                      properties:
+                        id: {type: string}
+                        user: {type: string}
+                        browser: {type: string, description: The `User-Agent` with which the session began.}
+                        current: {type: boolean, description: This is the session of the request.}
+                        began_at: {$ref: '#/components/schemas/Instant'}
+                        used_at: {$ref: '#/components/schemas/Instant'}
+                        expires_at: {$ref: '#/components/schemas/Instant'}
+        default: {$ref: '#/components/responses/Error'}
+    delete:
+      summary: Ends a session, and the unused login links of its user.
+      x-role: none
+      parameters:
+      - {name: id, in: query, required: true, schema: {type: string}}
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {$ref: '#/components/schemas/Done'}}}
+        default: {$ref: '#/components/responses/Error'}
+  /sessions/phone:
+    post:
+      summary: Creates a login link as a QR code. Its session ends no later than the caller's own.
+      x-role: none
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [address]
+              properties:
+                address: {type: string, description: 'The `HOST:PORT` for the link. A loopback address is replaced by the advertised one.'}
+      responses:
+        '200':
+          description: OK
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [url, seconds, reachable, code]
+                properties:
+                  url: {type: string}
+                  seconds: {type: integer, description: The link must be used within this time.}
+                  reachable: {type: boolean, description: False if the link has a loopback address.}
+                  code: {type: array, items: {type: string}, description: 'The rows of the QR code, with `1` for a dark module.'}
         default: {$ref: '#/components/responses/Error'}
   /links:
     post:
@@ -151,7 +216,7 @@ paths:
       parameters:
       - {name: path, in: query, required: true, schema: {$ref: '#/components/schemas/Path'}}
       - {name: at, in: query, description: 'Default: now.', schema: {$ref: '#/components/schemas/Instant'}}
-      - {name: inline, in: query, description: 'Sends PNG, JPEG, GIF, WebP and AVIF as images, and all else as plain text. Default: an attachment.', schema: {
+      - {name: inline, in: query, description: 'Sends raster images, video, audio and PDF with their types, and all else as plain text. Default: an attachment.', schema: {
           type: boolean}}
       responses:
         '200':
@@ -170,6 +235,7 @@ paths:
       parameters:
       - {name: path, in: query, required: true, schema: {$ref: '#/components/schemas/Path'}}
       - {name: replace, in: query, description: 'Replaces an existing entry. If not set, an existing name results in 409.', schema: {type: boolean}}
+      - {name: modified, in: query, description: 'The modification time. Default: now.', schema: {$ref: '#/components/schemas/Instant'}}
       requestBody:
         required: true
         content:
@@ -1233,7 +1299,7 @@ components:
         command: {type: string, description: The equivalent command line.}
     Entry:
       type: object
-      required: [name, path, kind, size, modified_at, created_at, died_at, deleted, moved, restored, replaced, by, at, preview]
+      required: [name, path, kind, size, modified_at, created_at, died_at, deleted, moved, restored, replaced, by, at, preview, version]
       properties:
         name: {type: string, description: 'The name, for display.'}
         path: {$ref: '#/components/schemas/Path', description: The path to use in requests.}
@@ -1248,7 +1314,8 @@ components:
         replaced: {type: boolean, description: 'The entry was deleted, replaced or moved away, and its name is now in use.'}
         by: {type: [string, 'null'], description: The login that deleted or replaced it.}
         at: {oneOf: [{$ref: '#/components/schemas/Instant'}, {type: 'null'}], description: 'Pass it as `at` to read, list or restore this entry. Null: now.'}
-        preview: {type: [string, 'null'], enum: [image, text, null], description: Guessed from the name.}
+        preview: {type: [string, 'null'], enum: [image, video, audio, pdf, text, null], description: Guessed from the name.}
+        version: {type: [string, 'null'], description: 'Identifies the contents of a file. It is their `ETag`, without the quotes.'}
     Listing:
       type: object
       required: [path, at, role, entries, next, sorted, total, directories]
@@ -1317,7 +1384,7 @@ components:
         size: {type: [integer, 'null']}
         modified_at: {oneOf: [{$ref: '#/components/schemas/Instant'}, {type: 'null'}]}
         at: {oneOf: [{$ref: '#/components/schemas/Instant'}, {type: 'null'}]}
-        preview: {type: [string, 'null'], enum: [image, text, null]}
+        preview: {type: [string, 'null'], enum: [image, video, audio, pdf, text, null]}
     Matches:
       type: object
       required: [entries, complete]
@@ -1381,8 +1448,9 @@ components:
         by: {type: [string, 'null'], description: The login that deleted or replaced it.}
     Versions:
       type: object
-      required: [versions, more, former_directory]
+      required: [versions, more, former_directory, preview]
       properties:
+        preview: {type: [string, 'null'], enum: [image, video, audio, pdf, text, null], description: Guessed from the name.}
         versions: {type: array, items: {$ref: '#/components/schemas/Version'}, description: Newest first.}
         more: {type: boolean, description: True if older versions were omitted because of `limit`.}
         former_directory: {type: boolean, description: 'The directory was moved or deleted after `at`. These are the versions in that directory, so at

@@ -2,6 +2,7 @@
 
 mod actions;
 mod answer;
+mod browsers;
 mod changes;
 mod content;
 mod diff;
@@ -65,6 +66,7 @@ pub(crate) fn router(state: &Arc<DashboardState>) -> Router {
     Router::new()
         .route("/openapi.yaml", get(description))
         .merge(session::routes())
+        .merge(browsers::routes())
         .merge(answer::routes())
         .merge(listing::routes())
         .merge(past::routes())

@@ -2,7 +2,7 @@
 //! send (DB-3).
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, SystemTime};
 
 use axum::extract::{FromRequestParts, Request, State};
 use axum::http::request::Parts;
@@ -30,7 +30,7 @@ const NO_LOGIN: &str =
 /// (DB-4).
 const HEADERS: [(&str, &str); 5] = [
     ("cache-control", "no-store"),
-    ("content-security-policy", "default-src 'none'; frame-ancestors 'none'; sandbox"),
+    ("content-security-policy", crate::media::SANDBOX_POLICY),
     ("cross-origin-resource-policy", "same-origin"),
     ("referrer-policy", "no-referrer"),
     ("x-content-type-options", "nosniff"),
@@ -95,10 +95,18 @@ pub(crate) async fn guard(
         }
         Err(error) => error.into_response(),
     };
-    let headers =
-        HEADERS.map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)));
-    response.headers_mut().extend(headers);
+    add_headers(&mut response, &HEADERS);
     response
+}
+
+/// Adds those of `headers` that the response does not have yet.
+pub(crate) fn add_headers(response: &mut Response, headers: &[(&'static str, &'static str)]) {
+    for &(name, value) in headers {
+        response
+            .headers_mut()
+            .entry(HeaderName::from_static(name))
+            .or_insert(HeaderValue::from_static(value));
+    }
 }
 
 /// Middleware that refreshes a browser session for routes that rely on the listener to identify the caller.
@@ -166,7 +174,7 @@ impl RequestSender {
                 // An admin's login gives no extra rights in an open cluster, which requires no login.
                 pass => (AuthMethod::Pass, pass.filter(|_| gate.is_closed())),
             },
-            (None, Some(token), _) => (AuthMethod::Link, state.sessions.find(token, gate, Instant::now())),
+            (None, Some(token), _) => (AuthMethod::Link, state.sessions.find(token, gate, SystemTime::now())),
             (None, None, access::Caller::Known { name, role: Role::Admin, .. }) => {
                 (AuthMethod::Local, Some(admin(&name)))
             }

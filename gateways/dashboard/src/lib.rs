@@ -13,10 +13,13 @@
 //!   `session_ends_when_the_role_of_its_user_changes`, `a_session_follows_the_grants_of_its_user`).
 //! - **DB-3** A page of another site can neither read files nor change anything
 //!   (`cross_site_requests_are_rejected`).
-//! - **DB-4** A browser never runs a stored file (`stored_files_are_never_served_as_web_pages`).
+//! - **DB-4** A browser never runs a stored file (`stored_files_are_never_served_as_web_pages`,
+//!   `photos_and_other_media_are_shown`).
 //! - **DB-5** A share link shows only its file or its tree, only with its password if it has one, and only
 //!   while it is valid and its creator may read that file or tree (`share_link_exposes_only_its_own_tree`,
 //!   `link_reads_with_its_creators_rights_until_it_ends`).
+//! - **DB-6** A session that was revoked or logged out stays so after a restart, and a browser cannot extend its
+//!   own access (`sessions_survive_a_restart_until_they_are_revoked`).
 //!
 //! Items added to this crate after 0.3.0 are internal, unless `client/api.txt` lists them.
 
@@ -26,6 +29,7 @@ mod caller;
 mod clients;
 mod error;
 pub mod link;
+mod media;
 mod page;
 mod passes;
 mod sessions;
@@ -35,7 +39,7 @@ mod text;
 use std::fmt;
 use std::path::Path;
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::{Duration, Instant};
+use std::time::{Duration, SystemTime};
 
 use axum::Router;
 use axum::http::HeaderMap;
@@ -105,7 +109,7 @@ impl Dashboard {
             advertised: advertised.to_owned(),
             s3_endpoint: OnceLock::new(),
             certificate: Arc::new(BrowserCertificate::own(directory.join(CERTIFICATE_FILE), advertised)),
-            sessions: Sessions::new(),
+            sessions: Sessions::open(secret, directory),
             clients: Clients::new(secret, advertised, &passes),
             holders: shared::ShareLinkResources::new(Clients::new(secret, advertised, &passes)),
             passes,
@@ -167,7 +171,7 @@ impl Pages for Dashboard {
 
     fn visitor(&self, headers: &HeaderMap) -> Option<access::Caller> {
         let DashboardState { sessions, secret, .. } = &*self.state;
-        Some(match sessions.at_port(sessions.cookie_in(headers)?, secret.gate(), Instant::now()) {
+        Some(match sessions.at_port(sessions.cookie_in(headers)?, secret.gate(), SystemTime::now()) {
             Some(pass) => pass.caller(),
             None => access::Caller::known("browser whose session has ended", Role::Stranger),
         })
@@ -178,8 +182,10 @@ async fn sweep(state: Weak<DashboardState>) {
     loop {
         tokio::time::sleep(SWEEP_INTERVAL).await;
         let Some(state) = state.upgrade() else { return };
-        state.sessions.sweep(state.secret.gate(), Instant::now());
+        state.sessions.sweep(state.secret.gate(), SystemTime::now());
         state.clients.sweep();
         state.holders.clients.sweep();
+        // A failure has been logged, and only the times of last use are lost.
+        let _ = state.sessions.save_use().await;
     }
 }

@@ -9,6 +9,7 @@ use eggs_daemon::BoxFuture;
 use eggs_proto::access::Role;
 use eggs_proto::pb;
 use eggs_wire::{Purpose, Trust};
+use qrcodegen::{QrCode, QrCodeEcc};
 use serde::{Deserialize, Serialize};
 use tower::ServiceExt as _;
 
@@ -17,6 +18,8 @@ use crate::caller::REQUEST_HEADER;
 /// A replica that does not reply within this time is considered offline, and the next one is tried.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 const ANSWER_BYTES_MAX: usize = 16 << 10;
+/// The width of the light border that the standard requires around a QR code, in modules.
+const QR_BORDER: i32 = 4;
 const ONE_REQUEST: Purpose = Purpose {
     stream_window: 64 << 10,
     connection_window: 64 << 10,
@@ -48,6 +51,14 @@ impl Link {
     pub fn url(&self, address: &str) -> String {
         let fragment = self.token.as_ref().map(|token| format!("#login={token}"));
         format!("https://{address}/{}", fragment.unwrap_or_default())
+    }
+
+    /// Returns [`Link::url`] as the rows of a QR code, including its light border. `true` is a dark module.
+    /// Returns `None` if the URL is too long.
+    pub fn qr_code(&self, address: &str) -> Option<Vec<Vec<bool>>> {
+        let code = QrCode::encode_text(&self.url(address), QrCodeEcc::Low).ok()?;
+        let side = || -QR_BORDER..code.size() + QR_BORDER;
+        Some(side().map(|y| side().map(|x| code.get_module(x, y)).collect()).collect())
     }
 }
 

@@ -8,18 +8,19 @@ use axum::routing::get;
 const ICON: &str = include_str!("../web/dist/egg.svg");
 /// The path, content type and text of each file. The files are the same for every cluster, so they are served
 /// without authentication.
-const FILES: [(&str, &str, &str); 6] = [
+const FILES: [(&str, &str, &str); 7] = [
     ("/", "text/html; charset=utf-8", include_str!("../web/dist/index.html")),
     ("/assets/app.js", "text/javascript; charset=utf-8", include_str!("../web/dist/app.js")),
     ("/assets/app.css", "text/css; charset=utf-8", include_str!("../web/dist/app.css")),
-    ("/assets/shared.css", "text/css; charset=utf-8", include_str!("shared/style.css")),
+    ("/assets/shared.css", "text/css; charset=utf-8", include_str!("../web/dist/shared.css")),
+    ("/assets/shared.js", "text/javascript; charset=utf-8", include_str!("../web/dist/shared.js")),
     ("/assets/egg.svg", "image/svg+xml", ICON),
     ("/favicon.ico", "image/svg+xml", ICON),
 ];
 
-/// Allows only our own files to run or load, whatever text gets into the page.
-const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
-     base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+/// Allows only our own files to run or load, whatever text gets into the page. Thumbnails are blobs.
+pub(crate) const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' blob:; \
+     media-src 'self'; frame-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
 pub(crate) fn is_file(path: &str) -> bool {
     FILES.iter().any(|(served, ..)| *served == path)

@@ -1,33 +1,47 @@
 //! Login links and the browser sessions that they are exchanged for (DB-1).
 //!
-//! Both are random tokens that stand for a user's access token (pass). They are kept only in this replica's
-//! memory, so they need no quorum and end with the process (ADR 0054).
+//! Both are random tokens that stand for a user's access token (pass). Only this replica knows them, so they
+//! need no quorum (ADR 0054). Links end with the process, and `file` keeps the sessions across restarts.
 //!
 //! Revoking a grant invalidates the user's pass, and adding a grant does not update it. A session therefore
 //! asks the registry for the current pass.
 
+mod file;
+
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::path::Path;
+use std::time::{Duration, Instant, SystemTime};
 
 use axum::http::{HeaderMap, header};
 use data_encoding::HEXLOWER;
+use eggs_daemon::Secret;
 use eggs_daemon::gate::Gate;
 use eggs_proto::access::Role;
 use eggs_proto::pass::Pass;
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
+use self::file::{SessionFile, StoredSession};
 use crate::error::{ApiErrorCode, Result};
 use crate::passes::{self, UserPasses};
 
-pub(crate) const LINK_LIFETIME: Duration = Duration::from_secs(10 * 60);
-const SESSION_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
+pub(crate) const LINK_LIFETIME: Duration = Duration::from_mins(10);
+pub(crate) const SESSION_LIFETIME: Duration = Duration::from_hours(30 * 24);
+/// The lifetime of a session whose user does not want to stay logged in.
+pub(crate) const SHORT_SESSION_LIFETIME: Duration = Duration::from_hours(24);
+/// The key-derivation context for the key that hashes tokens and signs stored sessions. A stored session is
+/// therefore of no use as an access token (pass), or in a cluster with another secret.
+const KEY_PURPOSE: &str = "EggsFS 2027-01-09 sessions of the dashboard";
+/// A session's id is this many bytes of its token's hash.
+const ID_BYTES: usize = 8;
+/// The stored time of a session's last use may be this old.
+const STORED_USE_AGE_MAX: Duration = Duration::from_hours(1);
 /// A session that is in use learns of a new grant within this time.
 pub(crate) const PASS_AGE_MAX: Duration = Duration::from_secs(5);
 /// How long a request with a valid access token (pass) waits for a newer one. The wait is limited because the
 /// dashboard must also work while the registry has no leader.
 const NEWER_PASS_WAIT_MAX: Duration = Duration::from_secs(1);
-/// Maximum number of links, and of sessions, per user. At the limit, a new one evicts that user's oldest, so
+/// Maximum number of links, and of sessions, per user. At the limit, a new one evicts that user's idlest, so
 /// users cannot evict each other's.
 const PER_USER_MAX: usize = 32;
 /// Cookie attributes: scripts cannot read the cookie, other sites cannot make a browser send it, and it never
@@ -36,10 +50,19 @@ const ATTRIBUTES: &str = "Path=/; Secure; HttpOnly; SameSite=Strict";
 
 #[derive(Debug)]
 pub(crate) struct Sessions {
-    /// Name of the session cookie. Browsers share cookies between ports, so each process uses its own name.
+    /// Name of the session cookie. Browsers share cookies between ports, so each registry uses its own name.
     cookie: String,
+    key: [u8; 32],
     links: Mutex<Tokens>,
     sessions: Mutex<Tokens>,
+    /// The lock orders the writes, so that an older list never replaces a newer one.
+    file: tokio::sync::Mutex<SavedSessions>,
+}
+
+#[derive(Debug)]
+struct SavedSessions {
+    file: SessionFile,
+    saved_at: SystemTime,
 }
 
 /// Access tokens (passes), keyed by the hash of the link or session token, so that the timing of a lookup
@@ -50,54 +73,175 @@ struct Tokens(BTreeMap<[u8; 32], TokenEntry>);
 #[derive(Debug)]
 struct TokenEntry {
     pass: Pass,
-    end: Instant,
+    /// False for a session that was read from the file, until the registry has confirmed its user. The user may
+    /// have been removed while this process was not running.
+    is_confirmed: bool,
     /// When the registry was last asked for a newer access token (pass).
     asked_at: Option<Instant>,
+    /// For a link, the latest time at which its session may end.
+    session_end_max: Option<SystemTime>,
+    facts: SessionFacts,
+}
+
+/// The properties by which people recognize a session.
+#[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
+pub(crate) struct SessionFacts {
+    /// The browser's `User-Agent`.
+    pub browser: String,
+    pub began: SystemTime,
+    pub used: SystemTime,
+    pub end: SystemTime,
+}
+
+/// One session in a list.
+#[derive(Debug)]
+pub(crate) struct ListedSession {
+    pub id: String,
+    pub user: String,
+    pub facts: SessionFacts,
+}
+
+impl SessionFacts {
+    pub fn new(browser: String, now: SystemTime, end: SystemTime) -> SessionFacts {
+        SessionFacts { browser, began: now, used: now, end }
+    }
 }
 
 impl TokenEntry {
-    fn valid_pass(&self, gate: &Gate, now: Instant) -> Option<Pass> {
-        gate.renewed(&self.pass).filter(|_| now < self.end)
+    fn new(pass: Pass, facts: SessionFacts) -> TokenEntry {
+        TokenEntry { pass, is_confirmed: true, asked_at: None, session_end_max: None, facts }
+    }
+
+    fn valid_pass(&self, gate: &Gate, now: SystemTime) -> Option<Pass> {
+        if now >= self.facts.end {
+            return None;
+        }
+        if has_no_user(&self.pass) {
+            return Some(Pass { epoch: gate.access().epoch, ..self.pass.clone() });
+        }
+        gate.renewed(&self.pass).filter(|_| self.is_confirmed)
     }
 
     /// Returns whether the registry can be asked to renew this entry's access token (pass).
-    fn is_renewable(&self, now: Instant) -> bool {
-        self.pass.id != 0 && now < self.end
+    fn is_renewable(&self, now: SystemTime) -> bool {
+        self.pass.id != 0 && now < self.facts.end
     }
 }
 
+/// Returns whether a pass is that of the local user or of the cluster secret, which the registry does not list.
+fn has_no_user(pass: &Pass) -> bool {
+    pass.id == 0 && pass.number == 0
+}
+
+/// Returns whether the holder of `viewer` may list and revoke the sessions that stand for `pass`.
+fn may_manage(viewer: &Pass, pass: &Pass) -> bool {
+    viewer.role >= Role::Admin || (viewer.name == pass.name && viewer.id == pass.id)
+}
+
+fn id_of(hash: &[u8; 32]) -> String {
+    HEXLOWER.encode(&hash[..ID_BYTES])
+}
+
 impl Sessions {
-    pub fn new() -> Sessions {
-        let cookie = format!("__Host-eggs-{:016x}", eggs_wire::entropy());
-        Sessions { cookie, links: Mutex::default(), sessions: Mutex::default() }
+    /// Reads the sessions that are stored in the registry's `directory`.
+    pub fn open(secret: &Secret, directory: &Path) -> Sessions {
+        let key = blake3::derive_key(KEY_PURPOSE, &secret.to_array());
+        let name = blake3::keyed_hash(&key, directory.as_os_str().as_encoded_bytes());
+        let file = SessionFile::in_directory(directory);
+        let restore = |StoredSession { token_hash, pass, facts }| {
+            let entry =
+                TokenEntry { is_confirmed: false, ..TokenEntry::new(Pass::open(&pass, &key)?, facts) };
+            Some((blake3::Hash::from_hex(token_hash).ok()?.into(), entry))
+        };
+        Sessions {
+            cookie: format!("__Host-eggs-{}", id_of(name.as_bytes())),
+            key,
+            links: Mutex::default(),
+            sessions: Mutex::new(Tokens(file.read().into_iter().filter_map(restore).collect())),
+            file: tokio::sync::Mutex::new(SavedSessions { file, saved_at: SystemTime::now() }),
+        }
     }
 
-    /// Creates a login link and returns its token.
-    pub fn link(&self, pass: Pass, now: Instant) -> Result<String> {
-        self.links.lock().add(pass, now + LINK_LIFETIME)
+    /// Writes the sessions to their file.
+    ///
+    /// # Errors
+    /// Fails if sessions that have ended may come back after a restart.
+    pub async fn save(&self) -> Result<()> {
+        let mut saved = self.file.lock().await;
+        saved.saved_at = SystemTime::now();
+        let store = |(hash, held): (&[u8; 32], &TokenEntry)| StoredSession {
+            token_hash: HEXLOWER.encode(hash),
+            pass: held.pass.sign(&self.key),
+            facts: held.facts.clone(),
+        };
+        let stored = self.sessions.lock().0.iter().map(store).collect();
+        saved.file.replace(stored).await.map_err(|error| {
+            ApiErrorCode::Unavailable
+                .with(format_args!("cannot record the change of sessions on disk: {error}"))
+        })
     }
 
-    /// Consumes a single-use login link and returns its access token (pass).
-    pub fn take_link(&self, link: &str, gate: &Gate, now: Instant) -> Result<Pass> {
-        let found = self.links.lock().0.remove(&hash(link));
-        found.and_then(|held| held.valid_pass(gate, now)).ok_or_else(|| {
+    /// Saves the sessions if the stored time of a session's last use is out of date.
+    pub async fn save_use(&self) -> Result<()> {
+        let due = self.file.lock().await.saved_at + STORED_USE_AGE_MAX;
+        let is_due = self.sessions.lock().0.values().any(|held| held.facts.used > due);
+        if is_due { self.save().await } else { Ok(()) }
+    }
+
+    /// Creates a login link and returns its token. The link's session ends by `session_end_max`.
+    pub fn link(&self, pass: Pass, session_end_max: Option<SystemTime>, now: SystemTime) -> Result<String> {
+        let facts = SessionFacts::new(String::new(), now, now + LINK_LIFETIME);
+        self.add(&self.links, TokenEntry { session_end_max, ..TokenEntry::new(pass, facts) })
+    }
+
+    /// Consumes a single-use login link. Returns its access token (pass), and the latest end of its session.
+    pub fn take_link(&self, link: &str, gate: &Gate, now: SystemTime) -> Result<(Pass, Option<SystemTime>)> {
+        let found = self.links.lock().0.remove(&self.hash(link));
+        found.and_then(|held| Some((held.valid_pass(gate, now)?, held.session_end_max))).ok_or_else(|| {
             ApiErrorCode::Login
                 .with("this link has already been used or has expired: `eggsctl dashboard` prints a new one")
         })
     }
 
     /// Begins a session. Returns the value of `Set-Cookie`.
-    pub fn log_in(&self, pass: Pass, now: Instant) -> Result<String> {
-        let token = self.sessions.lock().add(pass, now + SESSION_LIFETIME)?;
-        Ok(format!("{}={token}; Max-Age={}; {ATTRIBUTES}", self.cookie, SESSION_LIFETIME.as_secs()))
+    pub fn log_in(&self, pass: Pass, facts: SessionFacts) -> Result<String> {
+        let seconds = facts.end.duration_since(facts.began).unwrap_or_default().as_secs();
+        let token = self.add(&self.sessions, TokenEntry::new(pass, facts))?;
+        Ok(format!("{}={token}; Max-Age={seconds}; {ATTRIBUTES}", self.cookie))
     }
 
-    /// Ends the session of a request, if it has one. Returns the value of `Set-Cookie`.
-    pub fn log_out(&self, headers: &HeaderMap) -> String {
-        if let Some(token) = self.cookie_in(headers) {
-            self.sessions.lock().0.remove(&hash(token));
-        }
+    /// Ends the session of a request. Returns whether it had one.
+    pub fn log_out(&self, headers: &HeaderMap) -> bool {
+        self.cookie_in(headers).and_then(|token| self.sessions.lock().0.remove(&self.hash(token))).is_some()
+    }
+
+    /// Returns the value of `Set-Cookie` that removes the session's cookie.
+    pub fn no_cookie(&self) -> String {
         format!("{}=; Max-Age=0; {ATTRIBUTES}", self.cookie)
+    }
+
+    /// Returns the session of a request, without validating it.
+    pub fn of_request(&self, headers: &HeaderMap) -> Option<ListedSession> {
+        let hash = self.hash(self.cookie_in(headers)?);
+        self.sessions.lock().0.get(&hash).map(|held| listed(&hash, held))
+    }
+
+    /// Lists the sessions that the holder of `viewer` may see: the user's own, or all of them for an admin.
+    pub fn list(&self, viewer: &Pass, now: SystemTime) -> Vec<ListedSession> {
+        let sessions = self.sessions.lock();
+        let visible =
+            sessions.0.iter().filter(|(_, held)| may_manage(viewer, &held.pass) && now < held.facts.end);
+        visible.map(|(hash, held)| listed(hash, held)).collect()
+    }
+
+    /// Ends a session, and returns the name of its user. That user's unused links end too, because the session
+    /// may have created them.
+    pub fn revoke(&self, viewer: &Pass, id: &str) -> Option<String> {
+        let is_meant =
+            |hash: &[u8; 32], held: &mut TokenEntry| id_of(hash) == id && may_manage(viewer, &held.pass);
+        let (_, revoked) = self.sessions.lock().0.extract_if(.., is_meant).next()?;
+        self.links.lock().0.retain(|_, link| link.pass.name != revoked.pass.name);
+        Some(revoked.pass.name)
     }
 
     /// Returns the token in the request's cookie, without validating it.
@@ -109,16 +253,20 @@ impl Sessions {
     }
 
     /// Returns the session's access token (pass), unless the session has ended.
-    pub fn find(&self, token: &str, gate: &Gate, now: Instant) -> Option<Pass> {
-        self.sessions.lock().0.get(&hash(token))?.valid_pass(gate, now)
+    pub fn find(&self, token: &str, gate: &Gate, now: SystemTime) -> Option<Pass> {
+        let mut sessions = self.sessions.lock();
+        let held = sessions.0.get_mut(&self.hash(token))?;
+        let pass = held.valid_pass(gate, now)?;
+        held.facts.used = now;
+        Some(pass)
     }
 
     /// Like [`Sessions::find`], but for the listener, which cannot wait for the registry. If the session's
     /// access token (pass) is no longer valid, returns one without any rights, which lets the request get as
     /// far as [`Sessions::refresh`].
-    pub fn at_port(&self, token: &str, gate: &Gate, now: Instant) -> Option<Pass> {
+    pub fn at_port(&self, token: &str, gate: &Gate, now: SystemTime) -> Option<Pass> {
         let sessions = self.sessions.lock();
-        let held = sessions.0.get(&hash(token))?;
+        let held = sessions.0.get(&self.hash(token))?;
         let Pass { name, number, .. } = &held.pass;
         let powerless =
             || Pass { name: name.clone(), role: Role::Stranger, number: *number, ..Pass::default() };
@@ -135,40 +283,50 @@ impl Sessions {
         passes: &UserPasses,
         age_max: Duration,
     ) -> Result<()> {
-        let Some(earlier) = self.due(token, gate, age_max, Instant::now()) else { return Ok(()) };
-        let is_good = gate.is_good(&earlier);
+        let Some((earlier, is_good)) = self.due(token, gate, age_max) else { return Ok(()) };
         let wait_max = if is_good { NEWER_PASS_WAIT_MAX } else { passes::TIMEOUT };
         let present = match timeout(wait_max, passes.after(&earlier)).await {
             Ok(Ok(present)) => present,
             _ if is_good => return Ok(()),
             _ => {
                 return Err(ApiErrorCode::Unavailable
-                    .with("your permissions have changed, and the registry is not responding"));
+                    .with("the registry is not responding, so your permissions cannot be checked"));
             }
         };
-        let mut sessions = self.sessions.lock();
-        match (sessions.0.get_mut(&hash(token)), present) {
-            // Replies to concurrent requests may arrive out of order.
-            (Some(held), Some(present)) if present.number < held.pass.number => {}
-            (Some(held), Some(present)) if present.role == held.pass.role => held.pass = present,
-            _ => drop(sessions.0.remove(&hash(token))),
-        }
-        Ok(())
+        if self.update(token, present) { Ok(()) } else { self.save().await }
     }
 
-    /// Returns the session's access token (pass) if it is time to request a newer one.
-    fn due(&self, token: &str, gate: &Gate, age_max: Duration, now: Instant) -> Option<Pass> {
+    /// Gives a session its user's current access token (pass). Returns false if that ends the session.
+    fn update(&self, token: &str, present: Option<Pass>) -> bool {
+        let hash = self.hash(token);
         let mut sessions = self.sessions.lock();
-        let held = sessions.0.get_mut(&hash(token)).filter(|held| held.is_renewable(now))?;
-        if gate.is_good(&held.pass) && held.asked_at.is_some_and(|asked_at| now < asked_at + age_max) {
+        match (sessions.0.get_mut(&hash), present) {
+            // Replies to concurrent requests may arrive out of order.
+            (Some(held), Some(present)) if present.number < held.pass.number => {}
+            (Some(held), Some(present)) if present.role == held.pass.role => {
+                held.pass = present;
+                held.is_confirmed = true;
+            }
+            _ => return sessions.0.remove(&hash).is_none(),
+        }
+        true
+    }
+
+    /// Returns the session's access token (pass) and whether it is valid, if it is time to request a newer one.
+    fn due(&self, token: &str, gate: &Gate, age_max: Duration) -> Option<(Pass, bool)> {
+        let mut sessions = self.sessions.lock();
+        let held =
+            sessions.0.get_mut(&self.hash(token)).filter(|held| held.is_renewable(SystemTime::now()))?;
+        let is_good = held.is_confirmed && gate.is_good(&held.pass);
+        if is_good && held.asked_at.is_some_and(|asked_at| asked_at.elapsed() < age_max) {
             return None;
         }
-        held.asked_at = Some(now);
-        Some(held.pass.clone())
+        held.asked_at = Some(Instant::now());
+        Some((held.pass.clone(), is_good))
     }
 
     /// Renews the access tokens (passes) of idle sessions, and drops expired links and sessions.
-    pub fn sweep(&self, gate: &Gate, now: Instant) {
+    pub fn sweep(&self, gate: &Gate, now: SystemTime) {
         for tokens in [&self.links, &self.sessions] {
             tokens.lock().0.retain(|_, held| {
                 let renewed = held.valid_pass(gate, now);
@@ -176,87 +334,34 @@ impl Sessions {
             });
         }
     }
+
+    fn add(&self, tokens: &Mutex<Tokens>, entry: TokenEntry) -> Result<String> {
+        let mut random = [0; 32];
+        getrandom::fill(&mut random).map_err(|error| ApiErrorCode::Unavailable.with(error))?;
+        let token = HEXLOWER.encode(&random);
+        tokens.lock().insert(self.hash(&token), entry);
+        Ok(token)
+    }
+
+    fn hash(&self, token: &str) -> [u8; 32] {
+        blake3::keyed_hash(&self.key, token.as_bytes()).into()
+    }
 }
 
 impl Tokens {
-    fn add(&mut self, pass: Pass, end: Instant) -> Result<String> {
-        let mut random = [0; 32];
-        getrandom::fill(&mut random).map_err(|error| ApiErrorCode::Unavailable.with(error))?;
-        let own = || self.0.iter().filter(|(_, other)| other.pass.name == pass.name);
-        let oldest = own().min_by_key(|(_, held)| held.end).map(|(hash, _)| *hash);
-        if let Some(oldest) = oldest.filter(|_| own().count() >= PER_USER_MAX) {
-            self.0.remove(&oldest);
+    fn insert(&mut self, hash: [u8; 32], entry: TokenEntry) {
+        let own = || self.0.iter().filter(|(_, other)| other.pass.name == entry.pass.name);
+        let idlest = own().min_by_key(|(_, held)| held.facts.used).map(|(hash, _)| *hash);
+        if let Some(idlest) = idlest.filter(|_| own().count() >= PER_USER_MAX) {
+            self.0.remove(&idlest);
         }
-        let token = HEXLOWER.encode(&random);
-        self.0.insert(hash(&token), TokenEntry { pass, end, asked_at: None });
-        Ok(token)
+        self.0.insert(hash, entry);
     }
 }
 
-fn hash(token: &str) -> [u8; 32] {
-    blake3::hash(token.as_bytes()).into()
+fn listed(hash: &[u8; 32], held: &TokenEntry) -> ListedSession {
+    ListedSession { id: id_of(hash), user: held.pass.name.clone(), facts: held.facts.clone() }
 }
 
 #[cfg(test)]
-mod tests {
-    use eggs_daemon::Secret;
-    use eggs_proto::pb;
-
-    use super::*;
-
-    fn pass(name: &str, number: u64) -> Pass {
-        Pass { name: name.to_owned(), role: Role::Writer, number, epoch: 0, ..Pass::default() }
-    }
-
-    fn session(sessions: &Sessions, pass: Pass, gate: &Gate, now: Instant) -> String {
-        let pass = sessions.take_link(&sessions.link(pass, now).unwrap(), gate, now).unwrap();
-        let cookie = sessions.log_in(pass, now).unwrap();
-        let sent = format!("other=1; {}", cookie.split(';').next().unwrap());
-        let headers = HeaderMap::from_iter([(header::COOKIE, sent.parse().unwrap())]);
-        sessions.cookie_in(&headers).unwrap().to_owned()
-    }
-
-    #[test]
-    fn links_and_sessions_expire() {
-        let sessions = Sessions::new();
-        let secret = Secret::from_bytes([1; 32]);
-        let now = Instant::now();
-        let link = sessions.link(pass("ann", 1), now).unwrap();
-        assert!(sessions.find(&link, secret.gate(), now).is_none(), "a link is no session");
-        assert!(sessions.take_link(&link, secret.gate(), now + LINK_LIFETIME).is_err());
-        let token = session(&sessions, pass("ann", 1), secret.gate(), now);
-        assert!(sessions.take_link(&token, secret.gate(), now).is_err(), "a session is no link");
-        assert!(sessions.find(&token, secret.gate(), now + SESSION_LIFETIME / 2).is_some());
-        assert!(sessions.find(&token, secret.gate(), now + SESSION_LIFETIME).is_none());
-    }
-
-    #[test]
-    fn idle_session_outlives_its_access_token_but_ends_when_its_user_is_removed() {
-        let sessions = Sessions::new();
-        let secret = Secret::from_bytes([1; 32]);
-        let now = Instant::now();
-        let gate = secret.gate();
-        let [ann, bob] = [pass("ann", 1), pass("bob", 2)].map(|pass| session(&sessions, pass, gate, now));
-        for epoch in 1..20 {
-            // The registry lists a removed user for four epochs only.
-            let removed = if (5..9).contains(&epoch) { vec![2] } else { Vec::new() };
-            gate.learn(&pb::Access { closed: true, epoch, removed });
-            sessions.sweep(gate, now);
-            assert_eq!(sessions.find(&ann, gate, now).map(|pass| pass.epoch), Some(epoch));
-            assert_eq!(sessions.find(&bob, gate, now).is_some(), epoch < 5);
-        }
-    }
-
-    #[test]
-    fn session_limit_evicts_only_sessions_of_the_same_user() {
-        let sessions = Sessions::new();
-        let secret = Secret::from_bytes([1; 32]);
-        let now = Instant::now();
-        let ann = session(&sessions, pass("ann", 1), secret.gate(), now);
-        for _ in 0..2 * PER_USER_MAX {
-            session(&sessions, pass("bob", 2), secret.gate(), now + LINK_LIFETIME);
-        }
-        assert!(sessions.find(&ann, secret.gate(), now).is_some());
-        assert_eq!(sessions.sessions.lock().0.len(), PER_USER_MAX + 1);
-    }
-}
+mod tests;

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use axum::Router;
 use axum::extract::State;
-use axum::http::header::AUTHORIZATION;
-use axum::http::{HeaderMap, HeaderName, HeaderValue, Uri};
+use axum::http::header::{ACCEPT, AUTHORIZATION};
+use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
 use axum::routing::get;
 use bytes::Bytes;
@@ -25,13 +25,14 @@ use percent_encoding::percent_decode_str;
 use tokio::sync::Semaphore;
 
 use self::visit::ShareLinkVisit;
-use crate::DashboardState;
-use crate::api;
+use crate::caller::add_headers;
 use crate::clients::Clients;
 use crate::error::{ApiErrorCode, Error, Result};
+use crate::media::Media;
+use crate::{DashboardState, api, page};
 
 /// Dashboard assets that share link pages need.
-pub(crate) const ASSETS: [&str; 2] = ["/assets/egg.svg", "/assets/shared.css"];
+pub(crate) const ASSETS: [&str; 3] = ["/assets/egg.svg", "/assets/shared.css", "/assets/shared.js"];
 /// Maximum number of requests waiting for their response to start. Anyone can send these requests.
 const REQUESTS_MAX: usize = 256;
 /// How often a running download checks that its link is still valid.
@@ -40,10 +41,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// from indexing it (DB-4).
 const HEADERS: [(&str, &str); 6] = [
     ("cache-control", "no-store"),
-    (
-        "content-security-policy",
-        "default-src 'none'; style-src 'self'; img-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
-    ),
+    ("content-security-policy", page::CONTENT_SECURITY_POLICY),
     ("cross-origin-resource-policy", "same-origin"),
     ("referrer-policy", "no-referrer"),
     ("x-content-type-options", "nosniff"),
@@ -70,9 +68,7 @@ pub(crate) fn router(state: &Arc<DashboardState>) -> Router {
 
 async fn serve(State(state): State<Arc<DashboardState>>, uri: Uri, request: HeaderMap) -> Response {
     let mut response = answer(&state, &uri, &request).await.unwrap_or_else(|error| html::refusal(error.code));
-    let headers =
-        HEADERS.map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)));
-    response.headers_mut().extend(headers);
+    add_headers(&mut response, &HEADERS);
     response
 }
 
@@ -96,8 +92,11 @@ async fn answer(state: &Arc<DashboardState>, uri: &Uri, request: &HeaderMap) -> 
     let query = uri.query().unwrap_or_default();
     if !found.is_directory() {
         let file = visit.view.open_inode(found).await?;
+        if let Some(media) = Media::of_name(&name).filter(|_| query.is_empty() && is_page_wanted(request)) {
+            return Ok(html::file(&visit, &name, media, file.size()));
+        }
         let check = |chunks| while_shared(chunks, visit);
-        return api::send_file(state, file, &name, false, request, check).await;
+        return api::send_file(state, file, &name, query == "inline", request, check).await;
     }
     if query == "zip" {
         let zip = api::zip::plan(state, visit.view.client(), found, visit.view.time(), &[]).await?;
@@ -107,6 +106,13 @@ async fn answer(state: &Arc<DashboardState>, uri: &Uri, request: &HeaderMap) -> 
     let page = visit.list(found, after).await?;
     let total = visit.total(found, &page).await;
     Ok(html::listing(&visit, &names, &page, total))
+}
+
+/// Returns whether a browser is opening the URL as a page. Other programs get the file itself. Some of those also
+/// accept HTML, but only browsers name XHTML.
+fn is_page_wanted(request: &HeaderMap) -> bool {
+    let accepted = request.get(ACCEPT).and_then(|types| types.to_str().ok());
+    accepted.is_some_and(|types| types.contains("application/xhtml+xml"))
 }
 
 /// Returns the password from HTTP basic authentication. The user name is ignored.

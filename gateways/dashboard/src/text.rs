@@ -2,6 +2,7 @@
 //! integers.
 
 use std::fmt::Write as _;
+use std::time::SystemTime;
 
 use bytes::Bytes;
 use eggs_client::Metadata;
@@ -33,6 +34,11 @@ impl Instant {
         (!time.is_unset()).then_some(Instant(time))
     }
 
+    pub fn of_system(time: SystemTime) -> Instant {
+        let nanoseconds = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_nanos();
+        Instant(Time(u64::try_from(nanoseconds).unwrap_or(u64::MAX)))
+    }
+
     /// Returns the modification time, or `None` if it is unknown or before 1970.
     pub fn modified(metadata: &Metadata) -> Option<Instant> {
         Instant::of(metadata.mtime).filter(|time| i64::try_from(time.0.0).is_ok())
@@ -47,6 +53,23 @@ impl Instant {
     pub fn before(time: Time) -> Instant {
         Instant(Time(time.0.saturating_sub(1)))
     }
+}
+
+/// Returns the key by which people expect names to be sorted: `a` comes before `B`, and `2` before `10`.
+pub(crate) fn sort_key(name: &[u8]) -> Vec<u8> {
+    let lowercase = String::from_utf8_lossy(name).to_lowercase();
+    let mut key = Vec::with_capacity(lowercase.len());
+    for run in lowercase.as_bytes().chunk_by(|one, next| one.is_ascii_digit() == next.is_ascii_digit()) {
+        if run[0].is_ascii_digit() {
+            // A number with fewer digits is the smaller one.
+            let number = &run[run.iter().take_while(|&&digit| digit == b'0').count()..];
+            key.extend([b'0', u8::try_from(number.len()).unwrap_or(u8::MAX)]);
+            key.extend(number);
+        } else {
+            key.extend(run);
+        }
+    }
+    key
 }
 
 fn encode(bytes: &[u8]) -> String {
@@ -112,6 +135,13 @@ mod tests {
     use serde_json::{from_value, json, to_value};
 
     use super::*;
+
+    #[test]
+    fn numbers_in_names_sort_by_value() {
+        let names =
+            ["9", "10", "a", "B", "photo 2", "Photo 03", "photo 10", "photo 10b", "photo.jpg", "photos"];
+        assert!(names.is_sorted_by(|one, next| sort_key(one.as_bytes()) < sort_key(next.as_bytes())));
+    }
 
     #[test]
     fn names_round_trip_through_json() {

@@ -16,7 +16,7 @@ async function notices() {
 
 const { outputFiles } = await build({
   absWorkingDir: here,
-  entryPoints: { app: "src/main.tsx" },
+  entryPoints: { app: "src/main.tsx", shared: "src/shared/main.tsx" },
   outdir: "dist",
   bundle: true,
   minify: true,

@@ -1,8 +1,8 @@
 //! File contents: downloads, previews and uploads, of any size and with bounded memory.
 //!
 //! A file's claimed type never determines how a browser treats it (DB-4). A file is served as an attachment
-//! or, on request, as plain text or as an image in a format that cannot contain scripts. `caller::guard` adds
-//! the headers that stop the browser from guessing another type.
+//! or, on request, as [`media`] allows. `caller::guard` adds the headers that stop the browser from guessing
+//! another type.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,10 +13,10 @@ use axum::extract::{Request, State};
 use axum::http::{HeaderMap, StatusCode, Version, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use eggs_client::{FileReader, NewEntry, Replace};
+use eggs_client::{FileReader, NewEntry, Replace, system_time};
 use eggs_proto::access::Role;
 use eggs_transfer::download::{self, Chunks};
-use eggs_transfer::{HttpTransferBudget, RequestBody, Selection, Unsatisfiable, attachment_type, media_type};
+use eggs_transfer::{HttpTransferBudget, RequestBody, Selection, Unsatisfiable, attachment_type};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use serde::Deserialize;
@@ -26,6 +26,7 @@ use super::{Params, Routes};
 use crate::DashboardState;
 use crate::caller::DashboardCaller;
 use crate::error::{ApiErrorCode, Error, Result};
+use crate::media;
 use crate::text::{Instant, Path};
 
 /// Total amount of data that all downloads may read from the cluster at a time.
@@ -37,9 +38,6 @@ const SMALL_UPLOADS_MIB: u32 = 64;
 const SMALL_UPLOAD_BYTES: u64 = 8 << 20;
 /// How long an upload waits for memory.
 const WAIT_MAX: Duration = Duration::from_secs(60);
-
-/// Image types that browsers display, and that cannot contain scripts.
-const IMAGES: [&str; 5] = ["image/png", "image/jpeg", "image/gif", "image/webp", "image/avif"];
 
 /// Memory budgets for transfers. Each budget serves its callers in order, so if all transfers shared one
 /// budget, a waiting large upload would block all the others.
@@ -90,16 +88,7 @@ struct UploadQuery {
     path: Path,
     #[serde(default)]
     replace: bool,
-}
-
-fn image_type(name: &[u8]) -> Option<&'static str> {
-    Some(media_type::of_name(name)).filter(|kind| IMAGES.contains(kind))
-}
-
-/// Returns the kind of preview that the page can show for a file with this name.
-pub(super) fn preview(name: &[u8]) -> Option<&'static str> {
-    let is_text = || media_type::is_text(media_type::of_name(name)) || name.ends_with(b".ts");
-    image_type(name).map(|_| "image").or_else(|| is_text().then_some("text"))
+    modified: Option<Instant>,
 }
 
 async fn download(
@@ -133,13 +122,17 @@ pub(crate) async fn send_file(
             return Ok((StatusCode::RANGE_NOT_SATISFIABLE, headers, refusal).into_response());
         }
     };
-    let (manner, kind) = if inline {
-        ("inline", image_type(name).unwrap_or("text/plain; charset=utf-8").to_owned())
+    let (manner, kind, policy) = if inline {
+        let (kind, policy) = media::inline_headers(name);
+        ("inline", kind.to_owned(), policy)
     } else {
-        ("attachment", attachment_type(name, &file))
+        ("attachment", attachment_type(name, &file), media::SANDBOX_POLICY)
     };
-    let presentation =
-        [(header::CONTENT_TYPE, kind), (header::CONTENT_DISPOSITION, disposition(manner, name))];
+    let presentation = [
+        (header::CONTENT_TYPE, kind),
+        (header::CONTENT_DISPOSITION, disposition(manner, name)),
+        (header::CONTENT_SECURITY_POLICY, policy.to_owned()),
+    ];
     let chunks = download::on_demand(state.api.transfers.downloads.clone(), file, range);
     let chunks = download::begin(check(chunks)).await?;
     let body = Body::from_stream(chunks.map_err(|error| error.message));
@@ -194,7 +187,7 @@ pub(super) async fn new_entry<'a>(caller: &'a DashboardCaller, path: &Path) -> R
 async fn upload(
     State(state): State<Arc<DashboardState>>,
     caller: DashboardCaller,
-    Params(UploadQuery { path, replace }): Params<UploadQuery>,
+    Params(UploadQuery { path, replace, modified }): Params<UploadQuery>,
     request: Request,
 ) -> Result<Json<Value>> {
     caller.who.need_anywhere(Role::Writer, "uploading")?;
@@ -219,7 +212,10 @@ async fn upload(
     let budget = state.api.transfers.for_upload(body.length());
     let parent = caller.client.directory(path.0.parent()).await?;
     let replace = if replace { Replace::File } else { Replace::Refuse };
-    let entry = new_entry(&caller, &path).await?.replace(replace);
+    let mut entry = new_entry(&caller, &path).await?.replace(replace);
+    if let Some(modified) = modified.and_then(|modified| system_time(modified.0)) {
+        entry = entry.modified(modified);
+    }
     let published = eggs_transfer::upload(budget, &parent, entry, body).await?;
     Ok(Json(json!({ "path": path, "size": published.size, "created_at": Instant(published.created_at) })))
 }

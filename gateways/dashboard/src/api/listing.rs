@@ -21,10 +21,10 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 
 use self::sorted::{ListingOrder, Sort};
-use super::content::preview;
 use super::{Params, Routes, kind_of};
 use crate::caller::DashboardCaller;
 use crate::error::{ApiErrorCode, Result};
+use crate::media::{self, preview};
 use crate::text::{EncodedName, Instant, Path};
 
 const LIMIT: usize = 200;
@@ -104,6 +104,7 @@ struct ListingRow {
     by: Option<String>,
     at: Option<Instant>,
     preview: Option<&'static str>,
+    version: Option<String>,
 }
 
 /// A directory entry, and the user who deleted or replaced it.
@@ -407,5 +408,6 @@ async fn row(
         by,
         at: gone_at.map(Instant::before).or(asked),
         preview: preview(&entry.name).filter(|_| kind == "file"),
+        version: metadata.as_ref().filter(|_| kind == "file").map(media::version),
     }
 }

@@ -255,9 +255,12 @@ async fn versions(caller: DashboardCaller, Params(query): Params<PastQuery>) -> 
             "by": version.ended_by,
         }));
     }
-    Ok(Json(
-        json!({ "versions": versions, "more": all.next().await?.is_some(), "former_directory": is_former }),
-    ))
+    Ok(Json(json!({
+        "versions": versions,
+        "more": all.next().await?.is_some(),
+        "former_directory": is_former,
+        "preview": crate::media::preview(query.path.0.name().unwrap_or_default()),
+    })))
 }
 
 #[cfg(test)]

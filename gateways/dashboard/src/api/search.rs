@@ -12,11 +12,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use super::content::preview;
 use super::surveys::SurveyPermit;
 use super::{Params, Routes, kind_of};
 use crate::caller::DashboardCaller;
 use crate::error::{ApiErrorCode, Result};
+use crate::media::preview;
 use crate::text::{Instant, Path};
 
 const LIMIT: usize = 200;

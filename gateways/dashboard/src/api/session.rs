@@ -1,7 +1,7 @@
 //! Routes that create a login link, log in with a link or a pasted credential, and log out.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::SystemTime;
 
 use axum::Json;
 use axum::extract::State;
@@ -21,7 +21,10 @@ use crate::DashboardState;
 use crate::caller::{AuthMethod, RequestSender};
 use crate::error::{ApiErrorCode, Result};
 use crate::link::Link;
-use crate::sessions::LINK_LIFETIME;
+use crate::sessions::{LINK_LIFETIME, SESSION_LIFETIME, SHORT_SESSION_LIFETIME, SessionFacts};
+
+/// A longer `User-Agent` is cut off.
+const BROWSER_CHARS_MAX: usize = 256;
 
 pub(super) fn routes() -> Routes {
     Routes::new().route("/session", get(show).post(log_in).delete(log_out)).route("/links", post(link))
@@ -36,6 +39,7 @@ struct LoginLinkRequest {
 struct Proof {
     token: Option<String>,
     login: Option<String>,
+    remember: Option<bool>,
 }
 
 async fn show(State(state): State<Arc<DashboardState>>, who: RequestSender) -> Json<Value> {
@@ -83,15 +87,26 @@ async fn link(
     let is_limited = new.role.is_some() && role < Role::Admin;
     let pass = who.pass.clone().map(|pass| pass.at_most(role));
     let pass = pass.map(|pass| Pass { is_lowered: pass.is_lowered || is_limited, ..pass });
-    let token = pass.map(|pass| state.sessions.link(pass, Instant::now()));
-    Ok(Json(Link {
+    new_link(&state, pass, role.min(who.role()), None).map(Json)
+}
+
+/// Creates a link for the user of `pass`, or one without a token if the cluster needs no login.
+pub(super) fn new_link(
+    state: &DashboardState,
+    pass: Option<Pass>,
+    role: Role,
+    session_end_max: Option<SystemTime>,
+) -> Result<Link> {
+    let user = pass.as_ref().map(|pass| pass.name.clone());
+    let token = pass.map(|pass| state.sessions.link(pass, session_end_max, SystemTime::now()));
+    Ok(Link {
         token: token.transpose()?,
-        user: who.name().map(str::to_owned),
-        role: role_name(role.min(who.role())).to_owned(),
+        user,
+        role: role_name(role).to_owned(),
         seconds: LINK_LIFETIME.as_secs(),
         fingerprint: state.certificate.fingerprint().map_err(|why| ApiErrorCode::Unavailable.with(why))?,
         self_signed: state.certificate.is_own(),
-    }))
+    })
 }
 
 async fn log_in(
@@ -103,15 +118,22 @@ async fn log_in(
     if !is_private(&extensions) {
         return Err(ApiErrorCode::Forbidden.with("a browser can log in only over https"));
     }
-    let pass = match (proof.token, proof.login) {
-        (Some(token), None) => state.sessions.take_link(&token, state.secret.gate(), Instant::now())?,
-        (None, Some(login)) => pass_of_login(&state, &login).await?,
+    let now = SystemTime::now();
+    let (pass, end_max) = match (proof.token, proof.login) {
+        (Some(token), None) => state.sessions.take_link(&token, state.secret.gate(), now)?,
+        (None, Some(login)) => (pass_of_login(&state, &login).await?, None),
         _ => return Err(ApiErrorCode::Invalid.with("either `token` or `login` is required")),
     };
-    let cookie = state.sessions.log_in(pass.clone(), Instant::now())?;
+    let end = now + if proof.remember.unwrap_or(true) { SESSION_LIFETIME } else { SHORT_SESSION_LIFETIME };
+    let end = end.min(end_max.unwrap_or(end));
+    let browser = headers.get(header::USER_AGENT).and_then(|text| text.to_str().ok()).unwrap_or_default();
+    let facts = SessionFacts::new(browser.chars().take(BROWSER_CHARS_MAX).collect(), now, end);
+    let cookie = state.sessions.log_in(pass.clone(), facts)?;
     // End the browser's earlier session now, if it has one. The new cookie replaces the old one, so that
     // session could not be ended later.
     state.sessions.log_out(&headers);
+    // The dashboard must also work on a host whose disk has failed. The session then ends with this process.
+    let _ = state.sessions.save().await;
     let who = RequestSender { login: AuthMethod::Link, pass: Some(pass), misnamed: None };
     audit::changed(&who.caller(), false, "dashboard", "a browser has logged in");
     Ok(([(header::SET_COOKIE, cookie)], show(State(state), who).await))
@@ -131,5 +153,6 @@ async fn pass_of_login(state: &DashboardState, pasted: &str) -> Result<Pass> {
 }
 
 async fn log_out(State(state): State<Arc<DashboardState>>, headers: HeaderMap) -> impl IntoResponse {
-    ([(header::SET_COOKIE, state.sessions.log_out(&headers))], DONE)
+    let saved = if state.sessions.log_out(&headers) { state.sessions.save().await } else { Ok(()) };
+    ([(header::SET_COOKIE, state.sessions.no_cookie())], saved.map(|()| DONE))
 }

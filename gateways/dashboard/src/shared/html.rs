@@ -1,5 +1,5 @@
-//! HTML pages for share links. They contain no scripts, name the link's creator, and reveal nothing about the
-//! directories above the link.
+//! HTML pages for share links. They name the link's creator, and reveal nothing about the directories above
+//! the link. They work without scripts, and `web/src/shared` adds thumbnails and the viewer to a listing.
 
 use std::fmt::Write as _;
 
@@ -15,6 +15,7 @@ use eggs_trees::times;
 
 use super::visit::{ShareLinkVisit, SharedDirPage, SubtreeTotals, as_file};
 use crate::error::ApiErrorCode;
+use crate::media::{self, Media};
 
 /// Renders an error page from the code alone. Error messages may contain paths, so visitors never see them.
 pub(super) fn refusal(code: ApiErrorCode) -> Response {
@@ -60,20 +61,15 @@ pub(super) fn listing(
         here = format!("{here}{}/", in_url(name));
         let _ = write!(body, " / <a href=\"{here}\">{}</a>", shown(name));
     }
-    let at = Time(visit.link.at);
-    let instant = if at.is_unset() { String::new() } else { format!("As it was at {}. ", utc(at)) };
-    let maker = &visit.link.user;
-    let sender =
-        if maker.is_empty() { String::new() } else { format!("Shared by {}. ", shown(maker.as_bytes())) };
     let total = total.map_or_else(String::new, |SubtreeTotals { files, bytes }| {
         format!("{}, {} in all. ", text::count(files, "file", "files"), text::size(bytes))
     });
     let _ = write!(
         body,
         "</h1>\n<p><a class=\"button\" rel=\"nofollow\" href=\"{here}?zip\">Download all as zip</a>\n\
-         <span>{sender}{total}{instant}This link works until {}.</span></p>\n\
+         <span>{}</span></p>\n\
          <table>\n<tr><th>Name</th><th>Size</th><th>Modified</th></tr>\n",
-        utc(Time(visit.link.expires_at))
+        about_link(visit, &total)
     );
     body.extend(page.entries.iter().map(|entry| row(&here, entry)));
     body.push_str("</table>\n");
@@ -83,7 +79,34 @@ pub(super) fn listing(
     if let Some(next) = &page.next {
         let _ = writeln!(body, "<p><a href=\"{here}?after={}\">Next page</a></p>", in_url(next));
     }
+    body.push_str("<script type=\"module\" src=\"/assets/shared.js\"></script>\n");
     document(&names.last().map_or(top, |name| shown(name)), &body).into_response()
+}
+
+/// Renders the page that shows one photo, video, sound or PDF.
+pub(super) fn file(visit: &ShareLinkVisit, name: &[u8], media: Media, size: u64) -> Response {
+    let player = match media {
+        Media::Image => "<img class=\"single\" src=\"?inline\" alt=\"The shared image\">",
+        Media::Video => "<video class=\"single\" src=\"?inline\" controls playsinline></video>",
+        Media::Audio => "<audio class=\"single\" src=\"?inline\" controls></audio>",
+        Media::Pdf => "<iframe class=\"single\" src=\"?inline\" title=\"The shared PDF\"></iframe>",
+    };
+    let name = shown(name);
+    let about = about_link(visit, &format!("{}. ", text::size(size)));
+    let body = format!(
+        "<h1>{name}</h1>\n<p><a class=\"button\" href=\"?download\">Download</a>\n<span>{about}</span></p>\n{player}\n"
+    );
+    document(&name, &body).into_response()
+}
+
+/// Says who has made the link, which time it shows, and when it ends. `size` is a sentence about its contents.
+fn about_link(visit: &ShareLinkVisit, size: &str) -> String {
+    let at = Time(visit.link.at);
+    let instant = if at.is_unset() { String::new() } else { format!("As it was at {}. ", utc(at)) };
+    let maker = &visit.link.user;
+    let sender =
+        if maker.is_empty() { String::new() } else { format!("Shared by {}. ", shown(maker.as_bytes())) };
+    format!("{sender}{size}{instant}This link works until {}.", utc(Time(visit.link.expires_at)))
 }
 
 fn row(here: &str, entry: &Entry) -> String {
@@ -94,7 +117,14 @@ fn row(here: &str, entry: &Entry) -> String {
     }
     let Some(file) = as_file(entry) else { return format!("<tr><td>{name}</td><td></td><td></td></tr>\n") };
     let size = text::size(file.size);
-    format!("<tr><td><a href=\"{address}\">{name}</a></td><td>{size}</td><td>{}</td></tr>\n", utc(file.mtime))
+    let media = Media::of_name(&entry.name).map_or_else(String::new, |kind| {
+        let version = media::version(file);
+        format!(" data-media=\"{}\" data-size=\"{}\" data-version=\"{version}\"", kind.word(), file.size)
+    });
+    format!(
+        "<tr><td><a href=\"{address}\"{media}>{name}</a></td><td>{size}</td><td>{}</td></tr>\n",
+        utc(file.mtime)
+    )
 }
 
 fn document(title: &str, body: &str) -> Html<String> {

@@ -16,6 +16,7 @@ use eggs_proto::{InodeId, Time, pb};
 use crate::DashboardState;
 use crate::clients::UserConnection;
 use crate::error::{ApiErrorCode, Error, Result};
+use crate::text::sort_key;
 
 /// Number of names per page of a directory listing.
 const PAGE_NAMES: usize = 1000;
@@ -152,7 +153,7 @@ impl ShareLinkVisit {
         }
         listing.check_whole()?;
         let next = entries.last().filter(|_| !listing.has_ended()).map(|last| last.name.clone());
-        entries.sort_by_key(|entry| !entry.target.is_directory());
+        entries.sort_by_cached_key(|entry| (!entry.target.is_directory(), sort_key(&entry.name)));
         Ok(SharedDirPage { entries, next, is_first })
     }
 

@@ -51,7 +51,7 @@ const format = (options: Intl.DateTimeFormatOptions) => new Intl.DateTimeFormat(
 export const timeOfDay = format({ hour: "2-digit", minute: "2-digit", second: "2-digit" });
 export const hourAndMinute = format({ hour: "2-digit", minute: "2-digit" });
 export const dayAndMonth = format({ day: "numeric", month: "short" });
-const date = format({ day: "numeric", month: "short", year: "numeric" });
+export const date = format({ day: "numeric", month: "short", year: "numeric" });
 
 /** An instant in the browser's time zone. */
 export const moment = (ms: number) => `${date(ms)}, ${timeOfDay(ms)}`;

@@ -10,6 +10,8 @@ import { chromium } from "playwright-core";
 /** It only ends a hang. */
 const TOO_LONG_MS = 120_000;
 const PAUSE_MS = 200;
+/** Thumbnails that a new size of the window brings into view get this time before a screenshot. */
+const SETTLE_MS = 700;
 
 export function launch() {
   const executablePath = process.env.PATH.split(delimiter)
@@ -28,7 +30,9 @@ export async function visit(browser, link, faults) {
   const context = await browser.newContext({ ignoreHTTPSErrors: true, viewport: { width: 1280, height: 900 } });
   context.setDefaultTimeout(TOO_LONG_MS);
   const { origin } = new URL(link);
-  context.on("request", (request) => new URL(request.url()).origin === origin || faults.push(`request to ${request.url()}`));
+  // Chromium's PDF viewer loads its own parts.
+  const isOwn = (url) => url.origin === origin || url.protocol.startsWith("chrome");
+  context.on("request", (request) => isOwn(new URL(request.url())) || faults.push(`request to ${request.url()}`));
   const page = await context.newPage();
   page.on("console", (message) => message.type() === "error" && faults.push(`${message.text()} at ${message.location().url}`));
   page.on("pageerror", (error) => faults.push(error.stack));
@@ -84,7 +88,7 @@ export async function assertAccessible(page) {
   }
 }
 
-/** Saves pictures of the page on a phone and on a desk, if `EGGS_TEST_SCREENSHOTS` names a directory for them. */
+/** Saves pictures of the page on a phone and on a desk, in both themes, if `EGGS_TEST_SCREENSHOTS` names a directory for them. */
 export async function photograph(page, name) {
   const folder = process.env.EGGS_TEST_SCREENSHOTS;
   if (!folder) return;
@@ -93,7 +97,11 @@ export async function photograph(page, name) {
     [1280, 900],
   ]) {
     await page.setViewportSize({ width, height });
-    await page.screenshot({ path: join(folder, `${name}-${width}.png`) });
+    for (const colorScheme of ["dark", "light"]) {
+      await page.emulateMedia({ colorScheme });
+      await sleep(SETTLE_MS);
+      await page.screenshot({ path: join(folder, `${name}-${width}-${colorScheme}.png`) });
+    }
   }
 }
 

@@ -6,6 +6,7 @@ import { join } from "node:path";
 
 const [program, folder] = process.argv.slice(2);
 
+export const scratch = folder;
 export const data = join(folder, "data");
 
 /** Runs `eggsctl` with a login of its own, or as the user who runs the cluster. Returns what it prints. */

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { renameSync } from "node:fs";
 import { join } from "node:path";
-import { api, assertAccessible, figure, launch, open, size, until, visit } from "./browser.mjs";
+import { api, assertAccessible, figure, launch, open, photograph, size, until, visit } from "./browser.mjs";
 import { addUser, data, megabyte, owner, run } from "./cluster.mjs";
 
 const ann = addUser("ann", "admin");
@@ -70,9 +70,11 @@ await run(browser, faults, {
     await page.setViewportSize({ width: 390, height: 844 });
     assert((await problem.boundingBox()).y < 400);
     assert.equal(await problem.locator("h2").innerText(), `Disk ${lost.host}:${lost.path} is lost`);
-    const [title, button] = [await problem.locator("h2").boundingBox(), await problem.locator(".apart > button").boundingBox()];
-    assert(button.y >= title.y + title.height);
+    assert.match(await problem.innerText(), /If the disks are intact/);
+    assert.doesNotMatch(await problem.innerText(), /disk remove|Replace disk/);
     await assertAccessible(page);
+    await photograph(page, "lost-disk");
+    await problem.getByText("If the drive is broken or gone").click();
   },
 
   async "Replace says its effect, and the disk is repaired"() {

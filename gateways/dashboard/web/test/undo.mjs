@@ -65,7 +65,8 @@ await run(browser, faults, {
     await page.getByRole("row", { name: /deep.*\/work\/sub.*ago|deep.*\/work\/sub.*just now/ }).waitFor();
     await assertAccessible(page);
     await photograph(page, "deleted-search");
-    await button("Trash").press("Enter");
+    await button("More for this directory").press("Enter");
+    await button("Trash", page.getByRole("list")).press("Enter");
     await until(async () => assert.deepEqual(await trashed(), ["sub", "deep", "c", "secret"]));
     await assertAccessible(page);
     await photograph(page, "trash");

@@ -45,3 +45,8 @@ fn member_can_do_everyday_tasks_in_the_dashboard() {
 fn deletions_moves_and_restores_are_undone() {
     drive("undo.mjs");
 }
+
+#[test]
+fn photos_and_other_media_are_shown() {
+    drive("media.mjs");
+}

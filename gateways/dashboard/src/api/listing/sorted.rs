@@ -12,6 +12,7 @@ use serde::Deserialize;
 
 use super::Found;
 use crate::error::{ApiErrorCode, Result};
+use crate::text::sort_key;
 
 /// Maximum number of names that are sorted. Larger directories are listed by name.
 pub(super) const NAMES_MAX: usize = 10_000;
@@ -35,8 +36,7 @@ pub(super) struct ListingOrder {
 struct EntrySortKey {
     is_file: bool,
     number: i64,
-    /// The lowercased name, because users expect `a` to sort before `B`.
-    lowercase: String,
+    name_key: Vec<u8>,
     name: Bytes,
 }
 
@@ -48,7 +48,7 @@ pub(super) fn is_cursor(after: &[u8]) -> bool {
 
 impl EntrySortKey {
     fn new(is_file: bool, number: i64, name: Bytes) -> EntrySortKey {
-        EntrySortKey { is_file, number, lowercase: String::from_utf8_lossy(&name).to_lowercase(), name }
+        EntrySortKey { is_file, number, name_key: sort_key(&name), name }
     }
 
     fn to_cursor(&self) -> Bytes {
@@ -76,7 +76,7 @@ impl ListingOrder {
     /// Compares two sort keys. Directories come before files, in both ascending and descending order.
     fn compare(self, one: &EntrySortKey, other: &EntrySortKey) -> Ordering {
         let within =
-            (one.number, &one.lowercase, &one.name).cmp(&(other.number, &other.lowercase, &other.name));
+            (one.number, &one.name_key, &one.name).cmp(&(other.number, &other.name_key, &other.name));
         one.is_file.cmp(&other.is_file).then(if self.descending { within.reverse() } else { within })
     }
 

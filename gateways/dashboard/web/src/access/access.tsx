@@ -1,10 +1,11 @@
-// The tab in which users give access themselves: links, grants in the directories that they administer, and their own keys.
+// The tab in which users give access themselves: links, grants in the directories that they administer, their own keys and their browsers.
 
 import { useGet } from "../api/load";
 import type { Reply } from "../api/types";
 import { AccessKeys, Grants } from "../records/rights";
 import { useCan } from "../shell/session";
 import { Await } from "../ui/states";
+import { Browsers } from "./browsers";
 import { ShareLinks } from "./links";
 
 function OwnRights() {
@@ -28,7 +29,8 @@ export function Access() {
   return (
     <>
       {can.share && <ShareLinks />}
-      {!can.administer && <OwnRights />}
+      {!can.administer && (can.grant || can.keys) && <OwnRights />}
+      <Browsers />
     </>
   );
 }

@@ -1,6 +1,6 @@
 // Instants of the API, and the cluster's clock. The browser's own clock may be far off.
 
-import { ago } from "../words";
+import { ago, DAY, date } from "../words";
 import type { Instant } from "./types";
 
 export const toMs = (instant: Instant) => Number(BigInt(instant) / 1000n) / 1000;
@@ -17,4 +17,12 @@ export function learnTime(now: Instant) {
 }
 
 export const nowMs = () => Date.now() + offsetMs;
-export const since = (instant: Instant) => ago(nowMs() - toMs(instant));
+
+/** People count back days only this far. */
+const AGE_MAX_MS = 7 * DAY;
+
+/** "5 minutes ago" for a recent instant, and a date for any other. */
+export function since(instant: Instant): string {
+  const age = nowMs() - toMs(instant);
+  return age > AGE_MAX_MS || age < -DAY ? date(toMs(instant)) : ago(age);
+}

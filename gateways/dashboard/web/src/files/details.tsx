@@ -5,6 +5,8 @@ import { useLoad } from "../api/load";
 import { failure, fetched, get, url } from "../api/request";
 import { isBefore, toMs } from "../api/time";
 import type { Instant, Reply, Version } from "../api/types";
+import { mediaKind } from "../media/media";
+import { Player } from "../media/viewer";
 import type { Params } from "../route";
 import { useCan } from "../shell/session";
 import { useFocusHeir } from "../ui/focus";
@@ -17,9 +19,8 @@ import { nameOf } from "./paths";
 import { type Restore, RestoreButton } from "./restore";
 
 const TEXT_BYTES_MAX = 64 * 1024;
+/** A larger image is loaded only on request. */
 const IMAGE_BYTES_MAX = 32 * 1024 * 1024;
-/** The server sends only these as images. SVG can hold scripts, so it is shown as text. */
-const IMAGE = /\.(png|jpe?g|gif|webp|avif)$/i;
 const REFRESH_MS = 5 * SECOND;
 
 /** Null if the bytes are no text. */
@@ -52,15 +53,37 @@ function Text({ address, size }: { address: string; size: number }) {
 
 const livesAt = ({ created_at, died_at }: Version, at: Instant) => !isBefore(at, created_at) && (!died_at || isBefore(at, died_at));
 
-function Preview({ path, version: { kind, size }, at }: { path: string; version: Version; at?: Instant }) {
-  const [isBroken, setBroken] = useState(false);
-  // An image is not loaded again while the slider moves within one version.
+interface PreviewProps {
+  path: string;
+  version: Version;
+  preview: string | null;
+  at?: Instant;
+  /** The link to the viewer. */
+  enlarged: string;
+}
+
+function Preview({ path, version: { kind, size }, preview, at, enlarged }: PreviewProps) {
+  // A file is not loaded again while the slider moves within one version.
   const [address] = useState(url("/files/content", { path, at, inline: true }));
   if (kind !== "file") return <Empty>This is a {kind === "special" ? "special file" : kind}.</Empty>;
   if (!size) return <Empty>The file is empty.</Empty>;
-  if (!IMAGE.test(path)) return <Text address={address} size={size} />;
-  if (size > IMAGE_BYTES_MAX || isBroken) return <Empty>This image cannot be shown here.</Empty>;
-  return <img src={address} alt={`Preview of ${nameOf(path)}`} onError={() => setBroken(true)} />;
+  const media = mediaKind(preview);
+  if (!media) return <Text address={address} size={size} />;
+  const isOnRequest = media === "pdf" || (media === "image" && size > IMAGE_BYTES_MAX);
+  if (isOnRequest) {
+    return (
+      <a class="button" href={enlarged}>
+        Open the {media === "pdf" ? "PDF" : "image"}
+      </a>
+    );
+  }
+  const player = <Player media={{ name: nameOf(path), kind: media, address }} />;
+  if (media !== "image") return player;
+  return (
+    <a class="enlarge" href={enlarged} title="Show at full size">
+      {player}
+    </a>
+  );
 }
 
 function DeleteButton({ onClick }: { onClick: () => void }) {
@@ -96,7 +119,14 @@ function Versions({ path, at, here, restore, act, of, isCurrent }: Props & { of:
     <>
       <div class="preview">
         {shown ? (
-          <Preview key={`${shown.created_at} ${shown.died_at} ${shown.size}`} path={path} version={shown} at={instantOf(shown)} />
+          <Preview
+            key={`${shown.created_at} ${shown.died_at} ${shown.size}`}
+            path={path}
+            version={shown}
+            preview={of.preview}
+            at={instantOf(shown)}
+            enlarged={here({ show: path, open: undefined, deleted: undefined })}
+          />
         ) : (
           <Empty>This file did not exist at that time.</Empty>
         )}

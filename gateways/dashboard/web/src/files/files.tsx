@@ -1,5 +1,5 @@
-// The tab of files: one directory at one instant. The URL has `path`, `at`, `from` for a comparison, `open` for a file, `find` for a
-// search, `trash` for what was deleted, and `sort` with `order`.
+// The tab of files: one directory at one instant. The URL has `path`, `at`, `from` for a comparison, `open` for a file, `show` for the
+// viewer, `find` for a search, `trash` for what was deleted, `view`, and `sort` with `order`.
 
 import { useEffect, useRef, useState } from "preact/hooks";
 import { useLoad } from "../api/load";
@@ -16,6 +16,7 @@ import { useActions } from "./actions";
 import { Changes } from "./changes";
 import { Clock, inOrder } from "./clock";
 import { Details } from "./details";
+import { VIEWS } from "./layout";
 import { Listing } from "./listing";
 import { SORTS } from "./pages";
 import { Crumbs } from "./paths";
@@ -144,7 +145,15 @@ function Directory({ path, params, mayRead }: { path: string; params: Params; ma
       {!from && find && <Search key={find} path={path} text={find} at={settled.at} deleted={deleted} restore={restore} act={act} />}
       {!from && !find && (
         <div class={open ? "panes two" : "panes"}>
-          <Listing query={query} open={open} here={here} restore={restore} act={act}>
+          <Listing
+            query={query}
+            open={open}
+            show={params.show}
+            view={VIEWS.find((view) => view === params.view)}
+            here={here}
+            restore={restore}
+            act={act}
+          >
             {mayRead && !when.at && <QuotaMeter path={path} />}
           </Listing>
           {open && <Details key={open} path={open} at={at} here={here} restore={restore} act={act} />}

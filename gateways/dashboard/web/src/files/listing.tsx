@@ -1,10 +1,11 @@
-// The names of a directory. Pages are loaded as the list is scrolled, and only the rows in view exist.
+// The names of a directory, as a list or as a grid of thumbnails. Pages are loaded as it is scrolled, and only the rows in view exist.
 
 import type { ComponentChildren } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 import { useLoad } from "../api/load";
 import { failure, get } from "../api/request";
 import type { Entry } from "../api/types";
+import { Thumbnail } from "../media/thumbnail";
 import type { Params } from "../route";
 import { useCan } from "../shell/session";
 import { KindIcon } from "../ui/icon";
@@ -12,17 +13,15 @@ import { Empty } from "../ui/parts";
 import { Await, Since, Trouble } from "../ui/states";
 import { bytes, count, counted, joined, SECOND } from "../words";
 import type { Act } from "./actions";
+import { suitedView, useLayout, type View } from "./layout";
 import { loadPage, PAGE_MAX, type Page, type Query } from "./pages";
 import { visible } from "./paths";
 import { type Restore, RestoreButton } from "./restore";
 import { Head, isRestorable, type Selection, useSelection } from "./selection";
+import { mediaOf, Shown } from "./shown";
 
-/** As in listing.css. */
-const ROW_HEIGHT = 44;
-const heightOf = (rows: number) => `${rows * ROW_HEIGHT}px`;
-/** Enough for the highest list, and for the keyboard to find a next row. */
-const ROWS_DRAWN = 44;
-const ROWS_ABOVE = 10;
+/** The next page is loaded when this many names are left to scroll through. */
+const NAMES_AHEAD = 90;
 const FIRST_PAGE = 200;
 /** After a change or at another instant, the list loads pages again to keep its place, but only this far. Nor are more selected at once. */
 const ROWS_KEPT_MAX = 10_000;
@@ -33,6 +32,9 @@ const TOTALS_REFRESH_MS = 30 * SECOND;
 interface Props {
   query: Query;
   open?: string;
+  show?: string;
+  /** Without a view, the files decide. */
+  view?: View;
   here: (params: Params) => string;
   restore: Restore;
   act: Act;
@@ -57,17 +59,23 @@ interface RowProps extends Omit<Props, "query"> {
   /** That of a file, or of all files below a directory. */
   size?: number;
   total: number;
+  columns: number;
   selection: Selection;
 }
 
-function Row({ entry, index, size, total, open, here, restore, selection }: RowProps) {
+function Row({ entry, index, size, total, columns, view, open, here, restore, selection }: RowProps) {
   const { name, path, kind, deleted, died_at, at } = entry;
   const isDirectory = kind === "directory";
-  const href = isDirectory ? here({ path, open: undefined, ...(deleted && { at: at ?? undefined }) }) : here({ open: path });
+  const media = view === "grid" ? mediaOf(entry) : undefined;
+  const file = media ? { show: path, open: undefined } : { open: path };
+  const href = here(isDirectory ? { path, open: undefined, ...(deleted && { at: at ?? undefined }) } : file);
   const isSelected = selection.has(entry);
   const press = (event: KeyboardEvent) => {
     const row = (event.currentTarget as Element).closest("li");
-    const next = { ArrowDown: row?.nextElementSibling, ArrowUp: row?.previousElementSibling }[event.key];
+    const rows = [...(row?.parentElement?.children ?? [])];
+    const sideways = view === "grid" && !event.altKey ? 1 : 0;
+    const by = { ArrowDown: columns, ArrowUp: -columns, ArrowRight: sideways, ArrowLeft: -sideways }[event.key];
+    const next = row && by && rows[rows.indexOf(row) + by];
     if (next) next.querySelector("a")?.focus();
     else if (event.key === " " && event.currentTarget instanceof HTMLAnchorElement) selection.toggle(entry, event.shiftKey);
     else if (!selection.press(event.key, entry)) return;
@@ -91,7 +99,15 @@ function Row({ entry, index, size, total, open, here, restore, selection }: RowP
           onKeyDown={press}
         />
       </label>
-      <KindIcon kind={kind} />
+      {view === "list" ? (
+        <KindIcon kind={kind} />
+      ) : media ? (
+        <Thumbnail media={media} />
+      ) : (
+        <span class="thumbnail">
+          <KindIcon kind={kind} />
+        </span>
+      )}
       <a class="name" href={href} title={visible(name)} aria-current={path === open} onKeyDown={press}>
         <bdi>{visible(name)}</bdi>
         {(isDirectory || isSelected) && <span class="unseen">, {joined([isDirectory && "directory", isSelected && "selected"])}</span>}
@@ -160,9 +176,15 @@ function counts({ total, directories, sorted, query }: Page, entries: Entry[], i
 
 function Rows({ first, children, ...props }: Props & { first: Page }) {
   const { query } = first;
-  const [top, setTop] = useState(0);
+  const [scrolled, setScrolled] = useState(0);
+  const list = useRef<HTMLDivElement>(null);
+  const view = props.view ?? suitedView(first.entries);
+  const { columns, rowHeight, rowsDrawn, rowsAbove } = useLayout(view, list, first.entries.length > 0 || first.next !== null);
+  const heightOf = (names: number) => `${Math.ceil(names / columns) * rowHeight}px`;
+  const top = Math.floor(scrolled / rowHeight) * columns;
+  const drawn = rowsDrawn * columns;
   const [wantsAll, setWantsAll] = useState(false);
-  const { entries, next, trouble, isLoading, retry } = usePages(first, wantsAll ? ROWS_KEPT_MAX : top + 3 * ROWS_DRAWN);
+  const { entries, next, trouble, isLoading, retry } = usePages(first, wantsAll || props.show ? ROWS_KEPT_MAX : top + drawn + NAMES_AHEAD);
   const sizeOf = useSizes(query, entries);
   const selection = useSelection(entries, query, next === null, props.act);
   useEffect(() => {
@@ -170,8 +192,7 @@ function Rows({ first, children, ...props }: Props & { first: Page }) {
     if (!trouble) selection.all();
     setWantsAll(false);
   }, [wantsAll, isLoading]);
-  const list = useRef<HTMLDivElement>(null);
-  useEffect(() => list.current?.scrollTo(0, 0), [query.prefix, query.sort, query.descending]);
+  useEffect(() => list.current?.scrollTo(0, 0), [query.prefix, query.sort, query.descending, view]);
   const mayAdd = useCan().write && !query.at;
 
   if (entries.length === 0 && next === null) {
@@ -180,19 +201,28 @@ function Rows({ first, children, ...props }: Props & { first: Page }) {
       <Empty>{`This directory ${query.at ? "was" : "is"} empty.${mayAdd ? " Drop files or directories here to upload them." : ""}`}</Empty>
     );
   }
-  const start = Math.max(0, Math.min(top, entries.length) - ROWS_ABOVE);
-  const rowsMin = next !== null && top < ROWS_KEPT_MAX ? ((first.sorted ? first.total : null) ?? top + ROWS_DRAWN) : 0;
+  const start = Math.max(0, Math.floor(Math.min(top, entries.length) / columns) - rowsAbove) * columns;
+  const rowsMin = next !== null && top < ROWS_KEPT_MAX ? ((first.sorted ? first.total : null) ?? top + drawn) : 0;
   const total = next === null ? entries.length : (first.total ?? -1);
+  const grid = { gridTemplateColumns: `repeat(${columns}, minmax(0, 1fr))`, gridAutoRows: `${rowHeight}px` };
   return (
     <>
-      <Head page={first} selection={selection} onAll={() => setWantsAll(true)} here={props.here} />
-      <div class="rows" ref={list} onScroll={(event) => setTop(Math.floor(event.currentTarget.scrollTop / ROW_HEIGHT))}>
-        <ul aria-label="Names" style={{ height: heightOf(Math.max(entries.length, rowsMin)), paddingTop: heightOf(start) }}>
-          {entries.slice(start, start + ROWS_DRAWN).map((entry, i) => (
-            <Row key={entry.path} entry={entry} index={start + i} size={sizeOf(entry)} total={total} selection={selection} {...props} />
+      <Head page={first} selection={selection} view={view} onAll={() => setWantsAll(true)} here={props.here} />
+      <div class={`rows ${view}`} ref={list} onScroll={(event) => setScrolled(event.currentTarget.scrollTop)}>
+        <ul aria-label="Names" style={{ ...grid, height: heightOf(Math.max(entries.length, rowsMin)), paddingTop: heightOf(start) }}>
+          {entries.slice(start, start + drawn).map((entry, i) => (
+            <Row
+              key={entry.path}
+              entry={entry}
+              index={start + i}
+              size={sizeOf(entry)}
+              {...props}
+              {...{ total, columns, view, selection }}
+            />
           ))}
         </ul>
       </div>
+      {props.show && <Shown path={props.show} entries={entries} hasMore={next !== null} here={props.here} />}
       {trouble && <Trouble text={trouble} retry={retry} />}
       <div class="foot">
         <p class="counts quiet">{counts(first, entries, next === null)}</p>

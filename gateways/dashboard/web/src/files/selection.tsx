@@ -7,6 +7,7 @@ import { useCan } from "../shell/session";
 import { Icon, type IconName } from "../ui/icon";
 import { capital, count, joined } from "../words";
 import type { Act, Verb } from "./actions";
+import type { View } from "./layout";
 import { type Page, type Query, SORTS } from "./pages";
 
 export type Selection = ReturnType<typeof useSelection>;
@@ -75,6 +76,7 @@ export function useSelection(entries: Entry[], query: Query, isWhole: boolean, a
 interface Props {
   page: Page;
   selection: Selection;
+  view: View;
   onAll: () => void;
   here: (params: Params) => string;
 }
@@ -103,9 +105,10 @@ function Sorts({ page: { query, sorted }, here }: Pick<Props, "page" | "here">) 
   return <>{SORTS.map(button)}</>;
 }
 
-export function Head({ page, selection, onAll, here }: Props) {
+export function Head({ page, selection, view, onAll, here }: Props) {
   const { number, isAll } = selection;
   const isAny = number > 0;
+  const other = view === "grid" ? "list" : "grid";
   // The buttons go away with the selection. The keyboard then goes on at the top of the list.
   const box = useRef<HTMLInputElement>(null);
   const wasAny = useRef(false);
@@ -137,7 +140,18 @@ export function Head({ page, selection, onAll, here }: Props) {
           {ICONS.filter(([verb]) => selection.allows(verb)).map(button)}
         </>
       ) : (
-        <Sorts page={page} here={here} />
+        <>
+          <Sorts page={page} here={here} />
+          <button
+            type="button"
+            class="bare view"
+            aria-label={`Show as a ${other}`}
+            title={`Show as a ${other}`}
+            onClick={() => replace(here({ view: other }))}
+          >
+            <Icon name={other} />
+          </button>
+        </>
       )}
     </div>
   );

@@ -44,6 +44,7 @@ export function Toolbar({ path, at, act }: { path: string; at?: Instant; act: Ac
   const [open, setOpen] = useState<keyof typeof DIALOGS>();
   const Open: FunctionComponent<DialogProps> | undefined = open && DIALOGS[open];
   const whole = (verb: "download" | "share") => () => act({ verb, targets: [{ path, kind: "directory" }], at });
+  const openTrash = () => go(link("files", { path, trash: "yes" }));
   return (
     <>
       {can.write && !at && (
@@ -61,7 +62,7 @@ export function Toolbar({ path, at, act }: { path: string; at?: Instant; act: Ac
           <span class="word">Restore all</span>
         </button>
       )}
-      <button type="button" aria-label="Trash" onClick={() => go(link("files", { path, trash: "yes" }))}>
+      <button type="button" class="to-trash" aria-label="Trash" onClick={openTrash}>
         <Icon name="bin" />
         <span class="word">Trash</span>
       </button>
@@ -70,6 +71,7 @@ export function Toolbar({ path, at, act }: { path: string; at?: Instant; act: Ac
         items={[
           ["download", "Download as zip", whole("download")],
           can.share && ["share", "Share…", whole("share")],
+          ["bin", "Trash", openTrash],
           ["pin", "Snapshots…", () => setOpen("snapshots")],
           ["clock", "Policies…", () => setOpen("policies")],
         ]}

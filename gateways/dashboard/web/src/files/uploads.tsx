@@ -3,6 +3,7 @@
 import { useEffect, useRef, useState } from "preact/hooks";
 import { changed } from "../api/load";
 import { type Failure, failure, send, upload } from "../api/request";
+import { toInstant } from "../api/time";
 import { Icon } from "../ui/icon";
 import { Menu } from "../ui/menu";
 import { Bar } from "../ui/parts";
@@ -34,7 +35,13 @@ async function perform(job: Job) {
     job.sent = sent;
     redraw();
   };
-  if (file) await upload({ path, replace }, file, progress, job.stop.signal);
+  if (file)
+    await upload(
+      { path, replace, modified: file.lastModified > 0 ? toInstant(file.lastModified) : undefined },
+      file,
+      progress,
+      job.stop.signal,
+    );
   else await send("post", "/files/directory", { body: { path, parents: true } });
 }
 

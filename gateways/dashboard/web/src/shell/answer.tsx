@@ -51,6 +51,10 @@ function Repair({ of: { bytes_done, bytes_total, seconds_left } }: { of: NonNull
 function ProblemCard({ problem }: { problem: Problem }) {
   const { title, what, where, since, next, advice, command, action, progress } = problem;
   const mayAct = useCan().administer && action;
+  const remedy = mayAct ? <ActionButton action={mayAct} /> : command && <Command line={command} />;
+  // Reconnecting a missing drive is often enough, and the first line of the advice says how. Removing it cannot be undone.
+  const isRemoval = command?.startsWith("eggsctl disk remove") ?? false;
+  const [harmless = "", ...drastic] = advice.split("\n");
   return (
     <li class={`card problem ${SEVERITIES[problem.severity]}`} data-kind={problem.kind}>
       <div class="apart">
@@ -58,8 +62,13 @@ function ProblemCard({ problem }: { problem: Problem }) {
           <i class="key" />
           <Sentence text={capital(title)} />
         </h2>
-        {mayAct ? <ActionButton action={mayAct} /> : command && <Command line={command} />}
+        {!isRemoval && remedy}
       </div>
+      {isRemoval && (
+        <p class="advice">
+          <Sentence text={capital(harmless)} />
+        </p>
+      )}
       <Facts
         of={[
           ["Where", where.length > 0 && <Places key="where" places={where} />],
@@ -68,7 +77,16 @@ function ProblemCard({ problem }: { problem: Problem }) {
           ["Progress", progress && progress.bytes_total > 0 && <Repair key="progress" of={progress} />],
         ]}
       />
-      {advice && (
+      {isRemoval && (
+        <details>
+          <summary>If the drive is broken or gone</summary>
+          <p class="advice">
+            <Sentence text={capital(drastic.join("\n"))} />
+          </p>
+          {remedy}
+        </details>
+      )}
+      {advice && !isRemoval && (
         <details open={!next && !command && !mayAct}>
           <summary>What you can do</summary>
           <p class="advice">

@@ -74,6 +74,7 @@ export function Gate() {
         <LoginForm />
         <p class="quiet">Or, on a machine where you are logged in, get a link that works once:</p>
         <Command line="eggsctl dashboard" />
+        <p class="quiet">On a phone, scan the QR code that a logged-in browser shows under Access.</p>
       </Door>
     );
   }

@@ -18,7 +18,8 @@ export function LoginForm() {
   const submit = async (form: HTMLFormElement) => {
     setBusy(true);
     try {
-      await send("post", "/session", { body: { login: `${new FormData(form).get("login")}`.trim() } });
+      const fields = new FormData(form);
+      await send("post", "/session", { body: { login: `${fields.get("login")}`.trim(), remember: fields.has("remember") } });
       // Nothing that the page has loaded for another user may stay.
       location.reload();
     } catch (error) {
@@ -38,6 +39,10 @@ export function LoginForm() {
         Your login
         <input name="login" type="password" required autocomplete="current-password" autofocus />
         <small>Paste the login string that your admin gave you.</small>
+      </label>
+      <label class="check">
+        <input name="remember" type="checkbox" defaultChecked />
+        Stay logged in for 30 days
       </label>
       {trouble && <Trouble text={trouble} />}
       <button type="submit" class="primary" aria-disabled={isBusy}>

@@ -13,6 +13,7 @@ import { Granted } from "../files/granted";
 import { BackupsCard } from "../hosts/backups";
 import { Hosts } from "../hosts/hosts";
 import { Internals } from "../internals/internals";
+import { forgetThumbnails } from "../media/cache";
 import { Events } from "../records/events";
 import { Users } from "../records/users";
 import { link, type Params, useRoute } from "../route";
@@ -52,9 +53,9 @@ const MAP_TABS = ["hosts", "internals"];
 const DIRECTORY_TABS = ["files", "space"];
 const neverAnswered = () => new Promise<never>(() => {});
 
-function tabsOf({ role, can }: Session): string[] {
+function tabsOf({ role, user, can }: Session): string[] {
   const isShown = (name: string) => {
-    if (name === "access") return can.share || (!can.administer && (can.grant || can.keys));
+    if (name === "access") return user !== null;
     return name === "users" ? can.administer : role !== "none" || DIRECTORY_TABS.includes(name);
   };
   return Object.keys(TABS).filter(isShown);
@@ -69,7 +70,10 @@ function Tab({ children }: { children: ComponentChildren }) {
 function Who({ session, onLogOut }: { session: Session; onLogOut: () => void }) {
   const [theme, toggle] = useTheme();
   const [isLoggingIn, setLoggingIn] = useState(false);
-  const logOut = () => send("delete", "/session").then(onLogOut, (error) => say(`Not logged out: ${failure(error).message}`));
+  const logOut = () =>
+    send("delete", "/session")
+      .then(forgetThumbnails)
+      .then(onLogOut, (error) => say(`Not logged out: ${failure(error).message}`));
   return (
     <div class="who">
       {session.user && (

@@ -59,6 +59,48 @@ fn login_link_works_only_once() {
     up.stop();
 }
 
+/// DB-6.
+#[test]
+fn sessions_survive_a_restart_until_they_are_revoked() {
+    let folder = scratch();
+    let data = folder.path().join("data");
+    let up = Up::start_with(&data, &["--closed"]);
+    let at = |up: &Up| Browser::at(format!("https://{}", up.address()));
+    let log_in = |token: &str, remember: bool| {
+        at(&up).post("/session", json!({ "token": token, "remember": remember }))
+    };
+    let [ann, bob] = ["ann", "bob"].map(|name| user(&up.ctl(), folder.path(), name, "writer"));
+    let [kept, revoked, left, removed, local] =
+        [&ann, &ann, &ann, &bob, &up.ctl()].map(|ctl| log_in(&link(ctl, "").1, true));
+    assert!(kept.header("set-cookie").contains("Max-Age=2592000;"));
+    let sessions =
+        |cookie: String| at(&up).with(&cookie).get("/sessions").ok()["sessions"].as_array().unwrap().clone();
+    assert_eq!([&kept, &removed, &local].map(|answer| sessions(answer.cookie()).len()), [3, 1, 5]);
+
+    // A phone's session ends with the session that has made its code.
+    let short = log_in(&link(&ann, "").1, false);
+    let code = at(&up).with(&short.cookie()).post("/sessions/phone", json!({ "address": "eggs:5000" })).ok();
+    let phone =
+        log_in(code["url"].as_str().unwrap().strip_prefix("https://eggs:5000/#login=").unwrap(), true);
+    let own = |cookie| sessions(cookie).into_iter().find(|session| session["current"] == true).unwrap();
+    assert_eq!(own(phone.cookie())["expires_at"], own(short.cookie())["expires_at"]);
+
+    let revocation = format!("/sessions?id={}", own(revoked.cookie())["id"].as_str().unwrap());
+    at(&up).with(&removed.cookie()).send("DELETE", &revocation, None).json(404);
+    at(&up).with(&kept.cookie()).send("DELETE", &revocation, None).ok();
+    at(&up).with(&left.cookie()).send("DELETE", "/session", None).ok();
+    up.ctl().ok("user rm bob");
+    up.kill();
+
+    let up = Up::start(&data);
+    let status = |cookie: String| at(&up).with(&cookie).get("/files?path=/").status;
+    assert_eq!(
+        [kept, local, revoked, left, removed].map(|answer| status(answer.cookie())),
+        [200, 200, 401, 401, 401]
+    );
+    up.stop();
+}
+
 /// DB-2. The browser belongs to the user who runs the cluster, and its ended session must not make it an
 /// admin (WI-13).
 #[test]

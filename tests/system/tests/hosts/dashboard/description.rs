@@ -162,6 +162,10 @@ fn each_route_needs_its_role() {
     let link = browsers[1].post("/shares", shared.clone()).ok();
     requests.push(("POST", "/shares".to_owned(), shared));
     requests.push(("DELETE", format!("/shares?id={}", text(&link["id"])), Value::Null));
+    let spare = Browser::logged_in(&up.ctl().with_login(folder.path().join("none")), "");
+    let session = spare.get("/sessions").ok()["sessions"][0]["id"].clone();
+    requests.push(("DELETE", format!("/sessions?id={}", text(&session)), Value::Null));
+    requests.push(("POST", "/sessions/phone".to_owned(), json!({ "address": "eggs:5000" })));
     requests.push(("POST", "/links".to_owned(), json!({ "role": "reader" })));
     requests.push((
         "POST",
