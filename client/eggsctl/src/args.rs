@@ -66,19 +66,23 @@ pub struct HumanFlag {
     help: Option<bool>,
 }
 
-/// Returns a clap parser for a path in the cluster. A relative path is a usage error, whose message suggests
-/// the fix.
+/// Flags that `cp` and `scp` need for what `put` and `get` always do.
+#[derive(Debug, Clone, Copy, Args)]
+pub struct ImpliedFlags {
+    /// No effect: attributes are always preserved, and a file is replaced without asking
+    #[arg(short = 'p', long = "preserve", short_alias = 'f', aliases = ["force", "progress"], action = clap::ArgAction::Count, hide = true)]
+    _implied: u8,
+}
+
+/// Returns a clap parser for a path in the cluster or in a mount. Any other relative path is a usage error, whose
+/// message suggests the fix.
 pub fn path() -> impl TypedValueParser<Value = ClusterPath> {
     OsStringValueParser::new().try_map(|typed| typed_path(&typed))
 }
 
-/// Like [`ClusterPath::typed`], but with different advice for a relative path in a mount, where prefixing `/`
-/// would refer to another file.
+/// Like [`ClusterPath::typed`], but also accepts a path in a mount.
 pub fn typed_path(typed: &OsStr) -> Result<ClusterPath, String> {
-    ClusterPath::typed(typed).map_err(|reason| match InMount::find_relative(typed) {
-        Some(found) => format!("paths in the cluster are absolute; {}", found.advice()),
-        None => reason,
-    })
+    InMount::of_operand(typed).map_or_else(|| ClusterPath::typed(typed), InMount::take)
 }
 
 /// Parses the lifetime of a lock or key, for clap.

@@ -1,5 +1,6 @@
 //! The top-level command line, with the list of all commands. Only `main` imports this module.
 
+mod guesses;
 mod short_help;
 
 use std::ffi::OsString;
@@ -17,7 +18,8 @@ use crate::moment;
 /// EggsFS: a filesystem spread over many disks.
 ///
 /// `eggsctl up` runs a whole cluster in one process. The other commands use that cluster, or the one that
-/// --shuckle (or EGGS_SHUCKLE) names. Paths in the cluster are absolute.
+/// --shuckle (or EGGS_SHUCKLE) names. A path in the cluster is written /path or eggs:/path. A path in a mount
+/// works too.
 #[derive(Debug, Parser)]
 #[command(
     name = "eggsctl",
@@ -38,8 +40,9 @@ pub struct EggsctlCli {
 /// Parses the arguments, and exits after printing help or a usage error. `mount` and `up` also read settings
 /// from a file and from environment variables. An error in those settings is returned with the name of its
 /// command.
-pub fn parse(mut arguments: Vec<OsString>) -> Result<EggsctlCli, (&'static str, ConfigError)> {
-    let cli = short_help::try_parse(&arguments).unwrap_or_else(|error| error.exit());
+pub fn parse(arguments: &mut Vec<OsString>) -> Result<EggsctlCli, (&'static str, ConfigError)> {
+    let cli = short_help::try_parse(arguments).or_else(|error| guesses::retry(arguments, error));
+    let cli = cli.unwrap_or_else(|error| error.exit());
     // A background process gets its arguments from the process that the user has started.
     let is_typed = match &cli.command {
         Command::Mount(mount) => mount.is_typed(),
@@ -48,7 +51,7 @@ pub fn parse(mut arguments: Vec<OsString>) -> Result<EggsctlCli, (&'static str, 
     };
     if is_typed && arguments.iter().any(|argument| moment::bare_minutes(argument).is_some()) {
         let command = EggsctlCli::command();
-        if let Ok(given) = command.clone().try_get_matches_from(&arguments) {
+        if let Ok(given) = command.clone().try_get_matches_from(&*arguments) {
             moment::note_minutes(&command, &given);
         }
     }
@@ -58,7 +61,7 @@ pub fn parse(mut arguments: Vec<OsString>) -> Result<EggsctlCli, (&'static str, 
         _ => return Ok(cli),
     };
     let mut all = EggsctlCli::command();
-    let given = all.try_get_matches_from_mut(&arguments).unwrap_or_else(|error| error.exit());
+    let given = all.try_get_matches_from_mut(&*arguments).unwrap_or_else(|error| error.exit());
     let at = arguments.iter().skip(1).position(|argument| argument == name);
     if let (Some(command), Some(given), Some(at)) =
         (all.find_subcommand(name), given.subcommand_matches(name), at)
@@ -67,7 +70,7 @@ pub fn parse(mut arguments: Vec<OsString>) -> Result<EggsctlCli, (&'static str, 
         let more = more.map_err(|error| (name, error))?;
         arguments.splice(at + 2..at + 2, more);
     }
-    let given = all.get_matches_from(arguments);
+    let given = all.get_matches_from(&*arguments);
     let mut cli = EggsctlCli::from_arg_matches(&given).unwrap_or_else(|error| error.exit());
     if let (Command::Up(up), Some(given)) = (&mut cli.command, given.subcommand_matches(name)) {
         up.note_defaults(given);
@@ -104,7 +107,9 @@ macro_rules! commands {
 commands! {
     "Start" {
         Up(up::UpArgs) = "up";
+        #[command(aliases = ["stop"])]
         Down(down::DownArgs) = "down";
+        #[command(aliases = ["health"])]
         Status(status::StatusArgs) = "status";
         Doctor(doctor::DoctorArgs) = "doctor";
         Dashboard(dashboard::DashboardCommandArgs) = "dashboard";
@@ -113,16 +118,23 @@ commands! {
         Whoami(whoami::WhoamiArgs) = "whoami";
     }
     "Files" {
+        #[command(aliases = ["list", "dir"])]
         Ls(ls::LsArgs) = "ls";
         Tree(tree::TreeArgs) = "tree";
+        #[command(aliases = ["search"])]
         Find(find::FindArgs) = "find";
         Stat(stat::StatArgs) = "stat";
         Cat(cat::CatArgs) = "cat";
+        #[command(aliases = ["upload"])]
         Put(put::PutArgs) = "put";
+        #[command(aliases = ["download"])]
         Get(get::GetArgs) = "get";
         Sync(sync::SyncArgs) = "sync";
+        #[command(aliases = ["copy"])]
         Cp(cp::CpArgs) = "cp";
+        #[command(aliases = ["move", "rename"])]
         Mv(mv::MvArgs) = "mv";
+        #[command(aliases = ["remove", "delete", "del"])]
         Rm(rm::RmArgs) = "rm";
         Mkdir(mkdir::MkdirArgs) = "mkdir";
         Rmdir(rmdir::RmdirArgs) = "rmdir";
@@ -135,10 +147,12 @@ commands! {
         Checksum(checksum::ChecksumArgs) = "checksum";
     }
     "History" {
+        #[command(aliases = ["history", "versions"])]
         Log(log::LogArgs) = "log";
         Diff(diff::DiffArgs) = "diff";
         Watch(watch::WatchArgs) = "watch";
         Undelete(undelete::UndeleteArgs) = "undelete";
+        #[command(aliases = ["snapshots", "snap"])]
         Snapshot(snapshot::SnapshotArgs) = "snapshot";
         ObjectLock(object_lock::ObjectLockArgs) = "object-lock";
         Purge(purge::PurgeArgs) = "purge";
@@ -153,6 +167,7 @@ commands! {
     }
     "Mounts and programs" {
         Mount(mount::MountArgs) = "mount";
+        #[command(aliases = ["unmount"])]
         Umount(umount::UmountArgs) = "umount";
         Mounts(mounts::MountsArgs) = "mounts";
         Cache(cache::CacheCommandArgs) = "cache";
@@ -200,12 +215,49 @@ commands! {
     }
 }
 
+/// The commands that only read the files that they are given.
+const READING: [&str; 16] = [
+    "ls", "tree", "find", "stat", "cat", "get", "readlink", "checksum", "log", "diff", "watch", "du",
+    "verify", "why", "share", "grants",
+];
+/// The commands that take paths, apart from those for files, history and space.
+const WITH_PATHS: [&str; 10] =
+    ["cache", "s3", "export", "lock", "key", "grant", "revoke", "grants", "share", "verify"];
+
 impl Command {
     /// Returns whether this is a long-running service. Services shut down gracefully on a signal and set up
     /// their own logging. Every other command is simply dropped on a signal.
     pub fn is_service(&self) -> bool {
         matches!(self, Command::Up(_) | Command::Mount(_) | Command::Chaos(_))
             || matches!(self, Command::Cache(cache) if cache.serves())
+    }
+
+    /// Returns whether the command waits for a cluster on this machine that has not been started yet.
+    pub fn waits_for_start(&self) -> bool {
+        self.is_service()
+            || matches!(self, Command::Status(status) if status.waits())
+            || self.is_under(&["Cluster"])
+    }
+
+    /// Returns whether the command changes no file that exists.
+    pub fn keeps_files(&self) -> bool {
+        READING.contains(&self.name()) || matches!(self, Command::Undelete(_))
+    }
+
+    /// Returns whether the command's operands can be absolute paths in mounts.
+    pub fn takes_paths(&self) -> bool {
+        let is_other = matches!(self, Command::Sync(_) | Command::Df(_)) || self.is_service();
+        (self.is_under(&["Files", "History", "Space"]) || WITH_PATHS.contains(&self.name())) && !is_other
+    }
+
+    /// Returns whether the command succeeds with a path in the cluster whose parent does not exist.
+    pub fn accepts_missing_parent(&self) -> bool {
+        matches!(self, Command::Mkdir(mkdir) if mkdir.makes_parents())
+            || matches!(self, Command::Rm(rm) if rm.ignores_missing())
+    }
+
+    fn is_under(&self, headings: &[&str]) -> bool {
+        HEADINGS.iter().any(|(heading, names)| headings.contains(heading) && names.contains(&self.name()))
     }
 }
 
@@ -233,7 +285,7 @@ mod tests {
     #[test]
     fn broken_config_file_is_reported_with_its_command_name() {
         let arguments = ["eggsctl", "up", "--config", "/dev/null/none"].map(OsString::from);
-        assert_eq!(parse(arguments.to_vec()).unwrap_err().0, "up");
+        assert_eq!(parse(&mut arguments.to_vec()).unwrap_err().0, "up");
     }
 
     fn code(arguments: &[&str]) -> i32 {

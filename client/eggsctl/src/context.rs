@@ -14,11 +14,12 @@ use eggs_proto::address::is_local;
 use eggs_report::view::is_closed;
 use eggs_trees::path::quoted;
 use eggs_trees::{ClusterPath, Event, Trees};
-use tokio::net::TcpStream;
 
 use crate::cache::PeerArgs;
 use crate::failure::{CommandFailure, Outcome, was_denied};
 use crate::global::{Global, SecretArgs, data_directory};
+use crate::in_mount::{self, InMount};
+use crate::local_cluster::{Presence, presence};
 use crate::output::Out;
 use crate::printer::Printer;
 
@@ -28,6 +29,9 @@ const WAITING_MESSAGE_DELAY: Duration = Duration::from_millis(700);
 /// one of several hosts is unresponsive.
 const WAITING_MESSAGE_DELAY_MULTI_HOST: Duration = Duration::from_secs(3);
 
+/// Time after which a command looks for a cluster that is starting.
+const START_GRACE: Duration = Duration::from_millis(300);
+
 /// State of the running command. Each process has one.
 #[derive(Debug)]
 pub struct CommandContext {
@@ -35,6 +39,10 @@ pub struct CommandContext {
     pub global: Global,
     /// Builds the clap description of all commands, for shell completion and manual pages.
     pub command_line: fn() -> clap::Command,
+    /// Whether the command waits for a cluster on this machine that has not been started yet.
+    pub waits_for_start: bool,
+    /// Whether the command changes no file that exists, so that it may take paths in a read-only mount.
+    pub keeps_files: bool,
     client: OnceLock<Client>,
     cache: OnceLock<Cache>,
     peers: OnceLock<Option<PeerSettings>>,
@@ -44,9 +52,19 @@ pub struct CommandContext {
 
 impl CommandContext {
     pub fn new(command: &'static str, global: Global, command_line: fn() -> clap::Command) -> CommandContext {
-        let out = Arc::new(Out::new(command, global.color));
+        let out = Arc::new(Out::new(command, global.color).verbose(global.verbose > 0));
         let (client, cache, peers, no_secret) = Default::default();
-        CommandContext { out, global, command_line, client, cache, peers, no_secret }
+        CommandContext {
+            out,
+            global,
+            command_line,
+            waits_for_start: false,
+            keeps_files: false,
+            client,
+            cache,
+            peers,
+            no_secret,
+        }
     }
 
     /// Uses `cache` instead of the default cache. Call this before [`CommandContext::client`].
@@ -76,7 +94,7 @@ impl CommandContext {
     /// Returns a client that bypasses the cache, so that all reads go to the cluster. Only for commands that
     /// have not called [`CommandContext::client`].
     pub async fn client_without_cache(&self) -> Outcome<&Client> {
-        let connected = self.connect_as_user().await?;
+        let connected = self.connect_for_operands().await?;
         let program = Program::Named(format!("eggsctl {}", self.out.command));
         connected.report_activity(&eggs_mount::this_host(), program);
         Ok(self.client.get_or_init(|| connected))
@@ -113,7 +131,7 @@ impl CommandContext {
         }
         let client = match self.client.get() {
             Some(client) => client.clone(),
-            None => self.connect_as_user().await?,
+            None => self.connect_for_operands().await?,
         };
         let Some(path) = self.find_secret(&client).await? else { return Ok(client) };
         let secret = eggs_embedded::load_secret(&path).map_err(|error| CommandFailure::refused("", error))?;
@@ -166,13 +184,45 @@ impl CommandContext {
         Ok(None)
     }
 
+    /// Like `connect_as_user`, but fails if an operand is in a mount that shows other files than its path in this
+    /// cluster has.
+    async fn connect_for_operands(&self) -> Outcome<Client> {
+        let client = self.connect_as_user().await?;
+        for operand in in_mount::used() {
+            self.check_mount(&operand, &client).await?;
+        }
+        Ok(client)
+    }
+
+    async fn check_mount(&self, operand: &InMount, client: &Client) -> Outcome {
+        let InMount { mountpoint, path, addresses, .. } = operand;
+        let refused = |reason| Err(CommandFailure::refused(mountpoint.display(), reason));
+        if !operand.is_of_cluster(client).await {
+            return refused(format!(
+                "this mount belongs to another cluster; add --shuckle {}",
+                addresses.join(",")
+            ));
+        }
+        if operand.is_read_only && !self.keeps_files {
+            return refused(format!(
+                "this mount is read-only; to change the file anyway, name it as eggs:{path}"
+            ));
+        }
+        if operand.is_read_only {
+            self.out.remark(format_args!(
+                "note: using eggs:{path}, which differs if the mount shows an earlier time"
+            ));
+        }
+        Ok(())
+    }
+
     /// Connects with this user's login, and does not fall back to another identity even if the cluster
     /// rejects the login.
     ///
     /// Without a login, connects as the local user that runs the cluster. A closed cluster also accepts its
     /// secret. If `EGGS_SECRET_FILE` names the secret, it is preferred over the local user, which only this
     /// host recognizes.
-    async fn connect_as_user(&self) -> Outcome<Client> {
+    pub async fn connect_as_user(&self) -> Outcome<Client> {
         let has_login = !matches!(Login::find_for(&self.global.shuckle()), Ok(None));
         let connected = self.connect(None).await;
         let is_enough = has_login
@@ -202,10 +252,27 @@ impl CommandContext {
         let timeout = self.global.timeout();
         let options = Options { shuckle: shuckle.clone(), timeout, secret, ..Options::default() };
         let started = Instant::now();
-        let client =
-            self.with_waiting_message(&shuckle, timeout, ClientBuilder::from(options).connect()).await?;
+        let connecting = self.with_waiting_message(&shuckle, timeout, ClientBuilder::from(options).connect());
+        let client = tokio::select! {
+            connected = connecting => connected?,
+            () = self.until_absent(&shuckle) => {
+                let tried = format!("nothing listens at {}", shuckle.join(", "));
+                crate::failure::note_absent_cluster();
+                return Err(ClientError::Unreachable { tried, after: started.elapsed() });
+            }
+        };
         tracing::debug!(cluster = %client.cluster_id(), took = ?started.elapsed(), "connected");
         Ok(client)
+    }
+
+    /// Returns once it is clear that no cluster runs on this machine. Never returns if the command should wait.
+    async fn until_absent(&self, shuckle: &[String]) {
+        // A script may have started `up` in the background just before this command.
+        tokio::time::sleep(START_GRACE).await;
+        let waits = self.waits_for_start || self.global.typed_timeout.is_some();
+        if waits || presence(shuckle).await != Presence::Absent {
+            std::future::pending::<()>().await;
+        }
     }
 
     /// Awaits `connecting`. If that takes long, prints a line on standard error that says what the command is
@@ -245,18 +312,18 @@ impl CommandContext {
 
     /// Returns the message that is printed while the cluster has not replied yet.
     async fn waiting_message(shuckle: &[String], timeout: Duration) -> String {
-        let here =
-            |address: &String| ["127.", "localhost:", "[::1]:"].iter().any(|here| address.starts_with(here));
-        let advice = if !shuckle.iter().all(here) {
-            ""
-        } else if is_any_listening(shuckle).await {
-            "; the port is open, so it may be busy or still starting"
-        } else {
-            "; is it running? `eggsctl up` starts one"
-        };
-        let shuckle = shuckle.join(", ");
+        let addresses = shuckle.join(", ");
         let seconds = timeout.as_secs_f64();
-        format!("no cluster answers at {shuckle} yet, trying for {seconds} s{advice}")
+        let advice = match presence(shuckle).await {
+            Presence::Listening => {
+                return format!(
+                    "the cluster at {addresses} is slow or still starting, trying for {seconds} s"
+                );
+            }
+            Presence::Absent => "; is it running? `eggsctl up` starts one",
+            Presence::Unknown => "",
+        };
+        format!("no cluster answers at {addresses} yet, trying for {seconds} s{advice}")
     }
 
     /// Prints a hint about the missing secret if the cluster denied permission for a command that changes it.
@@ -315,21 +382,6 @@ pub fn own_entry<'a>(client: &'a Client, path: &ClusterPath) -> NewEntry<'a> {
     client.make(path).owner(own.uid, own.gid).inherit()
 }
 
-/// Returns whether a process listens at one of these local addresses.
-async fn is_any_listening(addresses: &[String]) -> bool {
-    /// Timeout of the probe. The local kernel refuses a closed port immediately, and a connection takes
-    /// longer only if the listener's queue is full.
-    const REFUSAL_MAX: Duration = Duration::from_millis(100);
-
-    for address in addresses {
-        let connected = tokio::time::timeout(REFUSAL_MAX, TcpStream::connect(address)).await;
-        if !matches!(connected, Ok(Err(_))) {
-            return true;
-        }
-    }
-    false
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -357,15 +409,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn starting_a_cluster_is_suggested_only_if_the_port_is_closed() {
+    async fn cluster_with_an_open_port_is_reported_as_slow() {
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let addresses = [socket.local_addr().unwrap().to_string()];
         let message = CommandContext::waiting_message(&addresses, Duration::from_secs(30)).await;
-        assert!(message.ends_with("`eggsctl up` starts one"), "{message}");
+        assert!(message.starts_with("no cluster answers"), "{message}");
 
         let _listener = socket.listen(1).unwrap();
         let message = CommandContext::waiting_message(&addresses, Duration::from_secs(30)).await;
-        assert!(message.ends_with("it may be busy or still starting"), "{message}");
+        assert!(message.contains("is slow or still starting"), "{message}");
     }
 }

@@ -1,9 +1,10 @@
 //! Messages that `put`, `get`, `cp` and `sync` print about their copies.
 
-use eggs_trees::{Copied, Event, Failed, NotKept};
+use eggs_trees::path::escape;
+use eggs_trees::{Copied, Event, Failed, NotKept, SyncChange};
 
-use crate::failure::{CommandFailure, Outcome};
-use crate::output::{Out, complain, count, size};
+use crate::failure::{CommandFailure, Outcome, one_line};
+use crate::output::{Out, complain, count, size, take_bar};
 
 /// Prints an event of a copy. `flags` names the options that must be added to the command to resume it, as in
 /// " with -T".
@@ -44,6 +45,43 @@ pub fn print_event(command: &str, event: Event<'_>, flags: &str) {
     CommandFailure::refused(path, words).line(command).inspect(|line| complain(line));
 }
 
+/// Prints the file that an event is about, as `-v` does. The lines go to standard error, because scripts that pass
+/// `-v` rely on the output.
+pub fn list_file(command: &str, event: Event<'_>) {
+    match event {
+        // A sync reports its copies as changes too.
+        Event::Copied { path } if command != "sync" => complain(&format!("copied {}", one_line(path))),
+        Event::Removed { path } if command != "sync" => complain(&format!("removed {path}")),
+        Event::Syncing { change, path, is_directory } => {
+            complain(&format!(
+                "{}{}{}",
+                change_mark(change),
+                escape(path),
+                if is_directory { "/" } else { "" }
+            ));
+        }
+        _ => {}
+    }
+}
+
+/// Returns the text that precedes a path in the list of a sync's changes.
+pub fn change_mark(change: SyncChange) -> &'static str {
+    match change {
+        SyncChange::Add => "+ ",
+        SyncChange::Update => "~ ",
+        SyncChange::Remove => "- ",
+    }
+}
+
+/// Says on a terminal how much a recursive copy has copied.
+pub fn print_summary(out: &Out, copied: &Copied) -> Outcome {
+    if !out.is_terminal() {
+        return Ok(());
+    }
+    take_bar();
+    out.line(format_args!("copied {} ({})", count(copied.files, "file", "files"), size(copied.bytes)))
+}
+
 /// Prints how many files were overwritten without being listed, and which attributes were not preserved.
 /// Neither is a failure.
 pub fn print_remarks(out: &Out, copied: &Copied) {
@@ -72,8 +110,13 @@ fn kinds(not_kept: NotKept) -> impl Iterator<Item = (&'static str, u64)> {
     all.into_iter().filter(|(_, number)| *number > 0)
 }
 
-/// Prints the remarks about a copy, and converts its result into the command's outcome.
-pub fn finish(out: &Out, result: Result<Copied, Failed<Copied>>) -> Outcome {
-    print_remarks(out, result.as_ref().unwrap_or_else(|failed| failed.summary()));
+/// Prints the remarks about a copy and, if it was recursive, its summary. Converts its result into the command's
+/// outcome.
+pub fn finish(out: &Out, is_recursive: bool, result: Result<Copied, Failed<Copied>>) -> Outcome {
+    let copied = result.as_ref().unwrap_or_else(|failed| failed.summary());
+    print_remarks(out, copied);
+    if is_recursive && (result.is_ok() || copied.files > 0) {
+        print_summary(out, copied)?;
+    }
     Ok(result.map(drop)?)
 }

@@ -30,6 +30,14 @@ static IS_CLUSTER_FULL: AtomicBool = AtomicBool::new(false);
 /// Set once the cluster has rejected a request with "permission denied".
 static IS_DENIED: AtomicBool = AtomicBool::new(false);
 
+/// Set once the command has given up because no cluster runs on this machine.
+static IS_CLUSTER_ABSENT: AtomicBool = AtomicBool::new(false);
+const ABSENT_ADVICE: &str = "No cluster is running on this machine: `eggsctl up --detach` starts one. To use a cluster elsewhere, run `eggsctl login` or add --shuckle HOST:PORT";
+
+pub fn note_absent_cluster() {
+    IS_CLUSTER_ABSENT.store(true, Relaxed);
+}
+
 pub fn is_cluster_full() -> bool {
     IS_CLUSTER_FULL.load(Relaxed)
 }
@@ -171,6 +179,9 @@ impl From<eggs_trees::Error> for CommandFailure {
         };
         match error.kind() {
             ErrorKind::Invalid => CommandFailure::Usage(reason),
+            ErrorKind::Unreachable if IS_CLUSTER_ABSENT.load(Relaxed) => {
+                CommandFailure::Unreachable(format!("{reason}. {ABSENT_ADVICE}"))
+            }
             ErrorKind::Unreachable => CommandFailure::Unreachable(reason),
             ErrorKind::Incomplete => CommandFailure::Reported,
             ErrorKind::Stopped => CommandFailure::OutputClosed,
@@ -243,7 +254,7 @@ fn advice(hint: &Hint) -> Option<&'static str> {
 }
 
 /// Escapes control characters, which may come from file names, so that a message stays on one line.
-fn one_line(text: &str) -> String {
+pub fn one_line(text: &str) -> String {
     let shown = |c: char| if c.is_control() { c.escape_default().to_string() } else { c.to_string() };
     text.chars().map(shown).collect()
 }

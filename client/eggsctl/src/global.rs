@@ -10,6 +10,7 @@ use eggs_daemon::registry::with_remembered;
 use eggs_trees::times;
 
 use crate::failure::{CommandFailure, Outcome};
+use crate::in_mount;
 use crate::output::Color;
 
 /// Description of [`eggs_embedded::default_data`] for help texts.
@@ -23,6 +24,7 @@ pub struct Global {
     /// address is enough [default: the login's addresses, else 127.0.0.1:5000]
     #[arg(
         long = "shuckle",
+        visible_alias = "server",
         global = true,
         env = "EGGS_SHUCKLE",
         value_name = "HOST:PORT",
@@ -36,7 +38,7 @@ pub struct Global {
     #[arg(long = "timeout", global = true, env = "EGGS_TIMEOUT", value_name = "TIME", value_parser = times::typed_duration)]
     pub typed_timeout: Option<Duration>,
 
-    /// Print what happens to standard error; twice for more
+    /// Print what happens to standard error, such as each file that is copied or removed; twice for more
     #[arg(short, long, global = true, action = clap::ArgAction::Count)]
     pub verbose: u8,
 
@@ -52,17 +54,18 @@ impl Global {
     }
 
     /// Returns the registry's addresses: the explicitly given addresses, else the addresses in this user's
-    /// login.
+    /// login. Without explicit addresses, a relative path in a mount selects the cluster of that mount.
     pub fn shuckle(&self) -> Vec<String> {
         if let Some(named) = self.named() {
             return named.to_vec();
         }
         // Ignore an unreadable login here. Connecting reports the error.
         let login = Login::find().ok().flatten().filter(|login| !login.addresses.is_empty());
-        login.map_or_else(
+        let usual = login.map_or_else(
             || vec![eggs_client::DEFAULT_SHUCKLE.to_owned()],
             |login| with_remembered(&login.addresses),
-        )
+        );
+        in_mount::used().into_iter().find(|mount| !mount.is_of(&usual)).map_or(usual, |mount| mount.addresses)
     }
 
     /// Returns how long a single operation is retried.
@@ -80,7 +83,11 @@ impl Global {
 
 pub fn shuckle_address(text: &str) -> Result<String, String> {
     let text = text.trim();
-    let address = text.strip_prefix("http://").unwrap_or(text).trim_end_matches('/');
+    let address = text
+        .strip_prefix("http://")
+        .or_else(|| text.strip_prefix("https://"))
+        .unwrap_or(text)
+        .trim_end_matches('/');
     match address.rsplit_once(':') {
         Some((host, port)) if !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0) => {
             Ok(address.to_owned())

@@ -1,24 +1,58 @@
-//! Maps local paths in mounts to cluster paths. Commands take cluster paths, but users also type the local
-//! paths under which their other programs see the files.
+//! Maps local paths in mounts to cluster paths, because users type the paths under which their other programs see
+//! the files.
+//!
+//! A relative path can only be local. An absolute path may also be a path in the cluster, and keeps that meaning
+//! wherever the cluster has or had a directory at the mountpoint's path (ADR 0097).
 
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
+use eggs_client::Client;
 use eggs_mount::{Mounted, split_source};
+use eggs_proto::Time;
+use eggs_proto::pb::StoreKind;
 use eggs_trees::ClusterPath;
 use eggs_trees::path::IN_CLUSTER;
+use parking_lot::Mutex;
 
 /// The virtual history directories that a mount adds. Other names in `.eggs` are real entries.
 const HISTORY: [&str; 3] = [".eggs/at", ".eggs/snapshots", ".eggs/dead"];
 
+/// The absolute operands that are read as local paths.
+static LOCAL_OPERANDS: Mutex<Vec<OsString>> = Mutex::new(Vec::new());
+/// One operand for each mount in which an operand was resolved.
+static USED: Mutex<Vec<InMount>> = Mutex::new(Vec::new());
+
+/// Returns one operand for each mount in which an operand was resolved.
+pub fn used() -> Vec<InMount> {
+    USED.lock().clone()
+}
+
+/// Makes [`InMount::of_operand`] read this absolute operand as a local path.
+pub fn read_as_local(typed: &OsStr) {
+    LOCAL_OPERANDS.lock().push(typed.to_owned());
+}
+
+/// Returns the absolute paths among `arguments` that are in mounts and have another path in the cluster.
+pub fn absolute_operands(arguments: &[OsString]) -> Vec<(&OsStr, InMount)> {
+    let mut mounts = Mounted::all().unwrap_or_default();
+    mounts.retain(Mounted::is_ours);
+    let is_in_mount =
+        |typed: &&OsString| mounts.iter().any(|mount| Path::new(typed).starts_with(&mount.mountpoint));
+    let found = arguments.iter().filter(is_in_mount);
+    found.filter_map(|typed| Some((typed.as_os_str(), InMount::find(typed.as_bytes())?))).collect()
+}
+
 /// A local path in a mount, resolved to its path in the cluster.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct InMount {
     pub path: ClusterPath,
-    mountpoint: PathBuf,
+    pub mountpoint: PathBuf,
     /// The cluster addresses that the mount was started with.
-    addresses: Vec<String>,
+    pub addresses: Vec<String>,
+    /// A read-only mount may show a past instant.
+    pub is_read_only: bool,
     is_history: bool,
 }
 
@@ -29,21 +63,44 @@ impl InMount {
         InMount::at(Path::new(OsStr::from_bytes(local))).filter(|found| found.path.as_bytes() != local)
     }
 
+    /// Resolves an operand that stands for a path in the cluster, if it is to be read as a local path.
+    pub fn of_operand(typed: &OsStr) -> Option<InMount> {
+        let is_local = match typed.as_bytes() {
+            [] => false,
+            [b'/', ..] => LOCAL_OPERANDS.lock().iter().any(|local| local == typed),
+            relative => !relative.starts_with(IN_CLUSTER.as_bytes()),
+        };
+        is_local.then(|| InMount::find_local(typed)).flatten()
+    }
+
+    /// Returns the path in the cluster, and records that the command must use the cluster of this mount.
+    pub fn take(self) -> Result<ClusterPath, String> {
+        if self.is_history {
+            return Err(self.advice());
+        }
+        let mut used = USED.lock();
+        if used.iter().all(|other| other.mountpoint != self.mountpoint) {
+            used.push(self.clone());
+        }
+        Ok(self.path)
+    }
+
     /// Resolves `local` by reading only the mount table, so that a hanging mount cannot block the lookup.
     fn at(local: &Path) -> Option<InMount> {
         let mounted =
             Mounted::over(local).ok()?.filter(|mounted| mounted.is_ours() && !mounted.is_guard())?;
-        InMount::of(local, &mounted.mountpoint, &mounted.source, &mounted.root)
+        let found = InMount::of(local, &mounted.mountpoint, &mounted.source, &mounted.root)?;
+        Some(InMount { is_read_only: mounted.read_only, ..found })
     }
 
-    /// Resolves a path relative to the working directory. Returns `None` if the path is explicitly marked as
-    /// a cluster path.
-    pub fn find_relative(typed: &OsStr) -> Option<InMount> {
-        if typed.as_bytes().starts_with(IN_CLUSTER.as_bytes()) {
-            return None;
+    /// Resolves a local path, which may be relative to the working directory.
+    pub fn find_local(typed: &OsStr) -> Option<InMount> {
+        let mut found = InMount::at(&joined(std::env::current_dir().ok()?, Path::new(typed)))?;
+        let last = typed.as_bytes().rsplit(|&byte| byte == b'/').next();
+        if matches!(last, Some(b"" | b"." | b"..")) {
+            found.path = as_directory(&found.path);
         }
-        let local = joined(std::env::current_dir().ok()?, Path::new(typed));
-        InMount::at(&local)
+        Some(found)
     }
 
     /// Maps `local` to a cluster path, given the mount that contains it. `root` is `/` except in a bind
@@ -59,6 +116,7 @@ impl InMount {
             path: ClusterPath::typed(path.as_os_str()).ok()?,
             mountpoint: mountpoint.to_owned(),
             addresses: addresses.split(',').map(str::to_owned).collect(),
+            is_read_only: false,
             is_history: HISTORY.iter().any(|view| inner.starts_with(view)),
         })
     }
@@ -66,6 +124,24 @@ impl InMount {
     /// Returns whether the mount belongs to the cluster with these addresses.
     pub fn is_of(&self, shuckle: &[String]) -> bool {
         self.addresses.iter().any(|address| shuckle.contains(address))
+    }
+
+    /// Returns whether the mount belongs to the cluster of `client`, under any of its addresses.
+    pub async fn is_of_cluster(&self, client: &Client) -> bool {
+        if self.is_of(&client.options().shuckle) {
+            return true;
+        }
+        let stores = client.cluster_map().await.map(|map| map.stores).unwrap_or_default();
+        stores
+            .iter()
+            .any(|store| store.kind() == StoreKind::StoreShuckle && self.addresses.contains(&store.address))
+    }
+
+    /// Returns whether the cluster has or had a directory at the mountpoint's own path, so that an absolute path in
+    /// the mount can be a path in the cluster too.
+    pub async fn is_ambiguous(&self, client: &Client) -> eggs_client::Result<bool> {
+        let Ok(mountpoint) = ClusterPath::typed(self.mountpoint.as_os_str()) else { return Ok(true) };
+        has_or_had(client, &mountpoint).await
     }
 
     pub fn advice(&self) -> String {
@@ -78,6 +154,30 @@ impl InMount {
             self.path
         )
     }
+}
+
+/// Returns whether `path` exists in the cluster, or whether its first missing name was deleted or moved away.
+pub async fn has_or_had(client: &Client, path: &ClusterPath) -> eggs_client::Result<bool> {
+    let mut prefix = ClusterPath::root();
+    for name in path.components() {
+        prefix = prefix.join(name);
+        match client.resolve(&prefix).await {
+            Ok(_) => continue,
+            Err(error) if error.refusal().is_none() => return Err(error),
+            Err(_) => {}
+        }
+        let former = async { client.list_deaths(&prefix, Time::ZERO).await?.next().await };
+        return match former.await {
+            Err(error) if error.refusal().is_some() => Ok(false),
+            former => Ok(former?.is_some()),
+        };
+    }
+    Ok(true)
+}
+
+/// Returns `path` as if it had been typed with a slash at its end.
+pub fn as_directory(path: &ClusterPath) -> ClusterPath {
+    ClusterPath::parse(&[path.as_bytes(), b"/"].concat()).unwrap_or_else(|_| path.clone())
 }
 
 /// Joins `relative` to `working_directory`, resolving only leading `..` components. A later `..` may follow a

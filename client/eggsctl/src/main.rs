@@ -20,6 +20,7 @@ mod failure;
 mod global;
 mod in_mount;
 mod interrupt;
+mod local_cluster;
 mod locked_command;
 mod logs;
 mod modes;
@@ -28,6 +29,7 @@ mod mount_helper;
 mod object_versions;
 mod output;
 mod own_part;
+mod owners;
 mod printer;
 mod progress;
 mod prompt;
@@ -37,15 +39,19 @@ mod spans;
 mod start_notes;
 mod stderr;
 mod tables;
+mod terminal;
 
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::CommandFactory as _;
+use clap::{CommandFactory as _, Parser as _};
 
 use crate::command_line::{Command, EggsctlCli};
 use crate::context::CommandContext;
-use crate::failure::{CommandFailure, DONE};
+use crate::failure::{CommandFailure, DONE, Outcome};
 
 #[cfg(test)]
 eggs_testkit::isolate_process!();
@@ -59,12 +65,12 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
 static ALLOCATOR: eggs_daemon::Allocator = eggs_daemon::Allocator;
 
 fn main() -> ExitCode {
-    let arguments = match mount_helper::arguments(std::env::args_os().collect()) {
+    let mut arguments = match mount_helper::arguments(std::env::args_os().collect()) {
         Ok(Some(arguments)) => arguments,
         Ok(None) => return ExitCode::SUCCESS,
         Err(failure) => return report(&failure, "mount").into(),
     };
-    let EggsctlCli { global, command } = match command_line::parse(arguments) {
+    let EggsctlCli { global, command } = match command_line::parse(&mut arguments) {
         Ok(cli) => cli,
         Err((name, error)) => return report(&CommandFailure::Usage(error.to_string()), name).into(),
     };
@@ -87,22 +93,24 @@ fn main() -> ExitCode {
         Ok(runtime) => runtime,
         Err(error) => return report(&CommandFailure::io("cannot start threads", &error), name).into(),
     };
-    let context = CommandContext::new(name, global, EggsctlCli::command);
-    let code = runtime.block_on(run(command, &context));
+    let mut context = CommandContext::new(name, global, EggsctlCli::command);
+    context.waits_for_start = command.waits_for_start();
+    context.keeps_files = command.keeps_files();
+    let code = runtime.block_on(run(command, &arguments, &context));
     // A task that reads standard input may never finish, so do not wait for it. All other tasks have
     // finished.
     runtime.shutdown_timeout(if prompt::is_asking() { Duration::ZERO } else { CLEANUP_TIMEOUT });
     ExitCode::from(code)
 }
 
-async fn run(command: Command, context: &CommandContext) -> u8 {
+async fn run(command: Command, arguments: &[OsString], context: &CommandContext) -> u8 {
     let is_service = command.is_service();
     let outcome = if is_service {
         command.run(context).await
     } else {
         let interrupted = interrupt::interrupted();
         tokio::select! {
-            outcome = command.run(context) => outcome,
+            outcome = async { with_mount_paths(command, arguments, context).await?.run(context).await } => outcome,
             signal = interrupted => {
                 output::take_bar();
                 context.give_up(CLEANUP_TIMEOUT).await;
@@ -121,6 +129,50 @@ async fn run(command: Command, context: &CommandContext) -> u8 {
     context.explain_refusal();
     context.close(CLOSE_TIMEOUT).await;
     code
+}
+
+/// Decides which absolute operands are paths in mounts, and parses the command again if there are any. Such an
+/// operand stays a path in the cluster wherever the command could succeed with that meaning (ADR 0097).
+async fn with_mount_paths(
+    command: Command,
+    arguments: &[OsString],
+    context: &CommandContext,
+) -> Outcome<Command> {
+    let operands =
+        if command.takes_paths() { in_mount::absolute_operands(&arguments[1..]) } else { Vec::new() };
+    if operands.is_empty() {
+        return Ok(command);
+    }
+    let client = context.connect_as_user().await?;
+    let mut are_local = BTreeMap::new();
+    for (typed, found) in operands {
+        if !are_local.contains_key(&found.mountpoint) {
+            let is_local = found.is_of_cluster(&client).await && !found.is_ambiguous(&client).await?;
+            are_local.insert(found.mountpoint.clone(), is_local);
+        }
+        if !are_local[&found.mountpoint] {
+            continue;
+        }
+        let could_be_created = Path::new(typed) == found.mountpoint
+            && !command.keeps_files()
+            && !typed.as_encoded_bytes().ends_with(b"/")
+            && client
+                .resolve(
+                    found.mountpoint.parent().unwrap_or(&found.mountpoint).as_os_str().as_encoded_bytes(),
+                )
+                .await
+                .is_ok();
+        if !could_be_created && !command.accepts_missing_parent() {
+            in_mount::read_as_local(typed);
+        } else if context.out.is_terminal() {
+            context.out.remark(format_args!(
+                "note: {} is read as a path in the cluster; {}",
+                typed.display(),
+                found.advice()
+            ));
+        }
+    }
+    Ok(EggsctlCli::parse_from(arguments).command)
 }
 
 /// Prints a failure, and returns its exit code.

@@ -18,10 +18,15 @@ use eggs_trees::{Failed, times};
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::{Value, json};
+use unicode_width::UnicodeWidthStr as _;
 
 use crate::failure::{CommandFailure, Outcome};
 use crate::interrupt::InterruptibleWriter;
 pub use crate::stderr::{complain, set_bar, take_bar, warn};
+use crate::terminal::{self, Facts};
+
+/// The width that is assumed for columns if a terminal does not report its own.
+const USUAL_WIDTH: usize = 80;
 
 /// When output is coloured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
@@ -39,8 +44,12 @@ pub enum Color {
 pub struct Out {
     /// The command's name, which prefixes messages.
     pub command: &'static str,
+    /// Whether `-v` was given.
+    pub is_verbose: bool,
     writer: Mutex<Writer>,
     terminal: bool,
+    /// The width of the terminal, if it is known.
+    width: Option<usize>,
     color: bool,
     /// Whether a JSON array has been opened and not closed yet.
     has_rows: AtomicBool,
@@ -61,7 +70,28 @@ impl Out {
         };
         let writer = Mutex::new(BufWriter::with_capacity(64 << 10, InterruptibleWriter(io::stdout())));
         let (has_rows, has_failed, broken) = Default::default();
-        Out { command, writer, terminal, color, has_rows, has_failed, broken }
+        Out {
+            command,
+            is_verbose: false,
+            writer,
+            terminal,
+            width: terminal::width(io::stdout()),
+            color,
+            has_rows,
+            has_failed,
+            broken,
+        }
+    }
+
+    pub fn verbose(self, is_verbose: bool) -> Out {
+        Out { is_verbose, ..self }
+    }
+
+    /// Prints what was done to one file if `-v` was given. Like all lines of `-v`, it goes to standard error.
+    pub fn list(&self, words: impl fmt::Display) {
+        if self.is_verbose {
+            complain(&words.to_string());
+        }
     }
 
     fn write(&self, write: impl FnOnce(&mut Writer) -> io::Result<()>) -> Outcome {
@@ -90,12 +120,50 @@ impl Out {
     /// Writes a line with a file name between `before` and `after`. The name is coloured by `kind`, and
     /// escaped on a terminal.
     pub fn named_line(&self, before: &str, name: &[u8], kind: Option<InodeType>, after: &[u8]) -> Outcome {
-        let (color, reset): (&[u8], &[u8]) = match kind.filter(|_| self.color) {
-            Some(InodeType::Directory) => (b"\x1b[1;34m", b"\x1b[0m"),
-            Some(InodeType::Symlink) => (b"\x1b[36m", b"\x1b[0m"),
-            Some(InodeType::File) | None => (b"", b""),
+        let (color, reset) = self.colors(kind);
+        let name = [color.as_bytes(), &self.shown(name), reset.as_bytes()].concat();
+        self.bytes(&[before.as_bytes(), &name, &self.shown(after), b"\n"].concat())
+    }
+
+    /// Writes names in columns, each followed by its mark. Only for a terminal.
+    pub fn columns<'a>(&self, names: impl Iterator<Item = (&'a [u8], InodeType, &'a str)>) -> Outcome {
+        let cell = |(name, kind, mark): (&[u8], InodeType, &str)| {
+            let (color, reset) = self.colors(Some(kind));
+            let name = escape(name);
+            (format!("{color}{name}{reset}{mark}"), name.width() + mark.len())
         };
-        self.bytes(&[before.as_bytes(), color, &self.shown(name), reset, &self.shown(after), b"\n"].concat())
+        let cells: Vec<_> = names.map(cell).collect();
+        terminal::columns(&cells, self.width.unwrap_or(USUAL_WIDTH))
+            .iter()
+            .try_for_each(|line| self.line(line))
+    }
+
+    /// Returns the escape sequences that come before and after a name.
+    fn colors(&self, kind: Option<InodeType>) -> (&'static str, &'static str) {
+        match kind.filter(|_| self.color) {
+            Some(InodeType::Directory) => ("\x1b[1;34m", "\x1b[0m"),
+            Some(InodeType::Symlink) => ("\x1b[36m", "\x1b[0m"),
+            Some(InodeType::File) | None => ("", ""),
+        }
+    }
+
+    /// Returns whether a person reads the output. All other output keeps the format that scripts rely on.
+    pub fn is_terminal(&self) -> bool {
+        self.terminal
+    }
+
+    /// Writes a line of prose, which is wrapped on a terminal.
+    pub fn sentence(&self, text: impl fmt::Display) -> Outcome {
+        self.prose(2, text)
+    }
+
+    /// Like [`Out::sentence`], but indents the continuations by `indent` columns.
+    pub fn prose(&self, indent: usize, text: impl fmt::Display) -> Outcome {
+        self.line(terminal::wrap(&text.to_string(), self.width, indent))
+    }
+
+    pub fn facts(&self, facts: &Facts) -> Outcome {
+        self.line(facts.text(self.width))
     }
 
     /// Writes one JSON document.

@@ -28,6 +28,9 @@ impl<F: FnMut(&Out, Event<'_>) -> Outcome + Send + 'static> Observer for Printer
     fn event(&self, event: Event<'_>) {
         // The error can be ignored, because `out` remembers a failed write.
         let _ = self.print.lock()(&self.out, event);
+        if self.out.is_verbose {
+            copies::list_file(self.out.command, event);
+        }
         match event {
             Event::Refused(error) => self.out.refuse(&error.clone().into()),
             event => copies::print_event(self.out.command, event, self.flags),

@@ -5,6 +5,8 @@ use std::io::{self, Write as _};
 use indicatif::ProgressBar;
 use parking_lot::Mutex;
 
+use crate::terminal;
+
 /// The progress bar that is currently shown. Lines on standard error are printed above it.
 static BAR: Mutex<Option<ProgressBar>> = Mutex::new(None);
 
@@ -19,8 +21,9 @@ pub fn take_bar() {
     }
 }
 
-/// Prints a line to standard error. Write errors are ignored, because there is nowhere to report them.
+/// Prints a line to standard error, wrapped on a terminal. Write errors are ignored, because there is nowhere to report them.
 pub fn complain(line: &str) {
+    let line = terminal::wrap(line, terminal::width(io::stderr()), 2);
     let write = || drop(writeln!(io::stderr().lock(), "{line}"));
     match &*BAR.lock() {
         Some(bar) => bar.suspend(write),

@@ -124,6 +124,17 @@ pub fn unreachable(last_seen: u64) -> String {
     }
 }
 
+/// Returns the policies that are set on a directory itself, on one line.
+pub fn own_policies(policies: &eggs_client::DirectoryPolicies) -> Option<String> {
+    let mut own = eggs_trees::policy::lines(policies);
+    own.retain(|line| line.is_own);
+    // `snapshot` is the older spelling of these two.
+    if own.iter().any(|line| ["keep", "versions"].contains(&line.name)) {
+        own.retain(|line| line.name != "snapshot");
+    }
+    own.iter().map(|line| format!("{}={}", line.name, line.text)).reduce(|all, one| all + " " + &one)
+}
+
 /// Sorts disks by class, host and folder.
 pub fn sort_disks(map: &mut pb::ClusterMapReply) {
     map.block_services
@@ -157,7 +168,7 @@ pub fn disk_table(disks: &[BlockServiceInfo]) -> String {
 }
 
 /// Returns `ok`, or a short list of the disk's problems.
-fn disk_state(disk: &BlockServiceInfo) -> String {
+pub fn disk_state(disk: &BlockServiceInfo) -> String {
     let mut words: Vec<String> =
         flags::names(disk.flags & !flags::STALE).into_iter().map(str::to_owned).collect();
     if disk.flags & flags::STALE != 0 {
@@ -200,6 +211,12 @@ pub fn host_table(map: &pb::ClusterMapReply) -> String {
         ]
     });
     table(header, &[2, 3, 4], rows)
+}
+
+/// Returns the name and the state of each host that has a problem.
+pub fn hosts_with_problems(map: &pb::ClusterMapReply) -> Vec<(String, String)> {
+    let states = hosts(map).into_iter().map(|host| (host.name.clone(), host_state(&host, map)));
+    states.filter(|(_, state)| state != "ok").collect()
 }
 
 /// Returns `ok`, or a list of the host's problems.

@@ -151,6 +151,7 @@ impl Outcome {
         self.stderr
             .lines()
             .filter(|line| !line.contains("no cluster answers at") && !line.ends_with(" so far"))
+            .filter(|line| !line.contains("is slow or still starting"))
             .filter(|line| !line.ends_with("the grant remains if you stop this command"))
             .filter(|line| !line.contains(DISK_BYTES.0))
             .collect()
@@ -293,6 +294,19 @@ impl Ctl {
             become_user(&mut command, home);
         }
         command
+    }
+
+    /// Runs `eggsctl` at a terminal that is `columns` wide, or of unknown width for 0, and types `typed`. The
+    /// outcome's standard output is everything that the terminal shows.
+    pub fn at_terminal(&self, words: &str, columns: u16, typed: &str) -> Outcome {
+        let eggsctl = self.command(words.split(' '));
+        let line = std::iter::once(eggsctl.get_program()).chain(eggsctl.get_args());
+        let line: Vec<String> = line.map(|word| format!("'{}'", word.display())).collect();
+        let mut script = Command::new("script");
+        script.args(["-qec", &format!("stty cols {columns}; {}", line.join(" ")), "/dev/null"]);
+        script.envs(eggsctl.get_envs().filter_map(|(name, value)| Some((name, value?))));
+        script.current_dir(&self.folder).env("NO_COLOR", "1").env("TERM", "dumb").env_remove("COLUMNS");
+        run(&mut script, typed.as_bytes(), TOO_LONG)
     }
 
     /// Adds a user of the cluster. Returns the login, which is one word.

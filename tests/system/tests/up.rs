@@ -26,6 +26,7 @@ mod real_disks;
 mod shared_holds;
 mod snapshots;
 mod sync;
+mod terminal;
 mod together;
 mod totals;
 mod trash;

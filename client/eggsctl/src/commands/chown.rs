@@ -1,12 +1,11 @@
 //! `chown`: changes owners and groups.
 
-use std::process::Command;
-
 use clap::Args;
 use eggs_trees::{ChownOptions, ClusterPath};
 
 use crate::context::CommandContext;
 use crate::failure::Outcome;
+use crate::owners::OwnerKind;
 
 /// Change owners and groups; links are followed, except those that -R finds
 ///
@@ -42,17 +41,13 @@ fn owner(typed: &str) -> Result<(Option<u32>, Option<u32>), String> {
     if group.unwrap_or(user).is_empty() {
         return Err("use USER, USER:GROUP or :GROUP".to_owned());
     }
-    let uid = (!user.is_empty()).then(|| id("passwd", "user", user)).transpose()?;
-    Ok((uid, group.map(|group| id("group", "group", group)).transpose()?))
+    let uid = (!user.is_empty()).then(|| id(OwnerKind::User, "user", user)).transpose()?;
+    Ok((uid, group.map(|group| id(OwnerKind::Group, "group", group)).transpose()?))
 }
 
-/// Resolves a number or a name to an id. Uses `getent`, which also finds names from LDAP and similar sources.
-fn id(database: &str, what: &str, typed: &str) -> Result<u32, String> {
-    let named = || {
-        let found = Command::new("getent").args([database, "--", typed]).output().ok()?;
-        let mut fields = std::str::from_utf8(&found.stdout).ok()?.split(':');
-        fields.next().filter(|name| name.eq_ignore_ascii_case(typed)).and(fields.nth(1))?.parse().ok()
-    };
+/// Resolves a number or a name to an id.
+fn id(kind: OwnerKind, what: &str, typed: &str) -> Result<u32, String> {
+    let named = || kind.look_up(typed).filter(|(name, _)| name.eq_ignore_ascii_case(typed)).map(|(_, id)| id);
     // chown(2) treats the highest number as "unchanged".
     let id = typed.parse().ok().or_else(named).filter(|&id| id != u32::MAX);
     id.ok_or_else(|| {

@@ -59,12 +59,12 @@ impl CloseArgs {
         let unreachable = unreachable(&map);
         if !unreachable.is_empty() {
             let names = unreachable.into_iter().collect::<Vec<_>>().join(", ");
-            context.out.line(format_args!(
+            context.out.sentence(format_args!(
                 "currently unreachable, and open to everybody until they reconnect to the registry: {names}"
             ))?;
         }
         if is_of_earlier_version(&map) {
-            context.out.line(SECRET_WAS_SENT)?;
+            context.out.sentence(SECRET_WAS_SENT)?;
         }
         Ok(())
     }

@@ -1,16 +1,28 @@
-//! `cp`: copies within the cluster.
+//! `cp`: copies within the cluster, or into or out of it.
+
+mod ends;
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::PathBuf;
 
 use clap::Args;
-use eggs_trees::{ClusterPath, CopyOptions, Failed, SourceNames, Trees, glob};
+use eggs_trees::{ClusterPath, Copied, CopyOptions, Failed, SourceNames, Trees, glob};
 
+use self::ends::{CopyEnds, Operand};
 use crate::args::AtArg;
 use crate::context::CommandContext;
-use crate::destination::{claim_name, inside, into_directory, split};
-use crate::failure::Outcome;
+use crate::destination::{claim_name, inside, into_directory};
+use crate::failure::{CommandFailure, Outcome};
+use crate::in_mount::as_directory;
 use crate::printer::Printer;
 use crate::{copies, progress};
 
-/// Copy files, links and (with -r) directories within the cluster
+/// Copy files, links and (with -r) directories within, into or out of the cluster
+///
+/// Paths that begin with `eggs:/` or `/` are in the cluster, and relative paths are local:
+/// `eggsctl cp notes.txt eggs:/docs`, `eggsctl cp eggs:/docs/notes.txt .`. Next to `eggs:/`, an absolute path
+/// that only exists locally is local too. `put` and `get` have no such ambiguity.
 ///
 /// Copies into DST if that is a directory, otherwise to exactly DST. Preserves permissions, user extended
 /// attributes, and S3 headers, tags and checksums; with -p also times, owners and ACLs. With --at, an old
@@ -28,6 +40,12 @@ pub struct CpArgs {
     /// Copy directories and everything in them
     #[arg(short, long, visible_short_alias = 'R')]
     recursive: bool,
+    /// Same as -r -p
+    #[arg(short, long)]
+    archive: bool,
+    /// No effect: a file is replaced without asking
+    #[arg(short = 'f', long = "force", hide = true)]
+    _force: bool,
     /// Keep modification times, access times, owners and groups
     #[arg(short, long)]
     preserve: bool,
@@ -43,38 +61,101 @@ pub struct CpArgs {
     #[command(flatten)]
     at: AtArg,
     /// The sources, and the destination
-    #[arg(required = true, num_args = 2.., value_names = ["SRC", "DST"], value_parser = crate::args::path())]
-    paths: Vec<ClusterPath>,
+    #[arg(required = true, num_args = 2.., value_names = ["SRC", "DST"])]
+    paths: Vec<OsString>,
 }
 
 impl CpArgs {
-    pub async fn run(self, context: &CommandContext) -> Outcome {
-        let (sources, destination) = split(&self.paths)?;
+    pub async fn run(mut self, context: &CommandContext) -> Outcome {
+        self.recursive |= self.archive;
+        self.preserve |= self.archive;
+        let operands: Vec<Operand> =
+            self.paths.iter().map(|typed| Operand::parse(typed)).collect::<Outcome<_>>()?;
+        match CopyEnds::of(context, operands).await? {
+            CopyEnds::Within(sources, destination) => self.copy(context, &sources, &destination).await,
+            CopyEnds::Into(sources, destination) => self.put(context, sources, destination).await,
+            CopyEnds::OutOf(sources, destination) => self.get(context, &sources, destination).await,
+        }
+    }
+
+    fn options(&self) -> CopyOptions {
+        CopyOptions::new().recursive(self.recursive).no_clobber(self.no_clobber)
+    }
+
+    async fn put(
+        &self,
+        context: &CommandContext,
+        sources: Vec<PathBuf>,
+        destination: ClusterPath,
+    ) -> Outcome {
+        if self.at.typed().is_some() {
+            return Err(CommandFailure::Usage("--at needs sources in the cluster".to_owned()));
+        }
+        let trees = context.trees().await?;
+        let into =
+            into_directory(trees.client(), sources.len(), &destination, self.no_target_directory).await?;
+        // Unlike `cp`, `put` and `get` copy only a directory's contents, unless the destination ends with a slash.
+        // `cp` does that for a source that ends with `/.`.
+        let wants_contents = matches!(&sources[..], [only] if is_contents(only.as_os_str().as_bytes()));
+        let destination = if into && !wants_contents { as_directory(&destination) } else { destination };
+        let (progress, _shown) = progress::start();
+        let inputs = sources.iter().map(Into::into).collect();
+        let result = trees.progress(&progress).put(inputs, &destination, &self.options()).await;
+        copies::finish(&context.out, self.recursive, result)
+    }
+
+    async fn get(
+        &self,
+        context: &CommandContext,
+        sources: &[ClusterPath],
+        mut destination: PathBuf,
+    ) -> Outcome {
+        let view = self.at.view(context, sources).await?;
+        let sources = glob::expand(&view, sources).await?;
+        if destination.is_dir() && !self.no_target_directory {
+            destination.as_mut_os_string().push("/");
+        }
+        let (progress, _shown) = progress::start();
+        let trees = context.trees().await?.progress(&progress);
+        let result = trees.get(&sources, &destination, &self.options().at(view.time())).await;
+        copies::finish(&context.out, self.recursive, result)
+    }
+
+    async fn copy(
+        &self,
+        context: &CommandContext,
+        sources: &[ClusterPath],
+        destination: &ClusterPath,
+    ) -> Outcome {
         let view = self.at.view(context, sources).await?;
         let sources = glob::expand(&view, sources).await?;
         let into =
             into_directory(view.client(), sources.len(), destination, self.no_target_directory).await?;
-        let options = CopyOptions::new()
-            .recursive(self.recursive)
-            .no_clobber(self.no_clobber)
-            .preserve(self.preserve)
-            .no_share(self.reflink == "never")
-            .at(view.time());
+        let options =
+            self.options().preserve(self.preserve).no_share(self.reflink == "never").at(view.time());
         // A second run would find the directory that this run creates, and copy into it.
         let needs_flag = self.recursive && !into && !self.no_target_directory;
         let (progress, _shown) = progress::start();
         let printer = Printer::new(&context.out, if needs_flag { " with -T" } else { "" }, |_, _| Ok(()));
         let trees = Trees::new(view.client()).observer(printer).progress(&progress);
         let mut names = SourceNames::default();
+        let mut all = Copied::default();
         for source in &sources {
             if context.out.note(claim_name(&mut names, &view, source).await)?.is_none() {
                 continue;
             }
             let to = if into { inside(source, destination)? } else { destination.clone() };
             let result = trees.copy(source, &to, &options).await;
-            copies::print_remarks(&context.out, result.as_ref().unwrap_or_else(Failed::summary));
+            let copied = result.as_ref().unwrap_or_else(Failed::summary);
+            copies::print_remarks(&context.out, copied);
+            all.files += copied.files;
+            all.bytes += copied.bytes;
             context.out.note(result)?;
         }
-        Ok(())
+        if self.recursive && all.files > 0 { copies::print_summary(&context.out, &all) } else { Ok(()) }
     }
+}
+
+fn is_contents(source: &[u8]) -> bool {
+    source == b"." || source.ends_with(b"/.")
 }

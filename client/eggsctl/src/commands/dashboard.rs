@@ -2,6 +2,7 @@
 
 use clap::{Args, ValueEnum};
 use eggs_proto::access::Role;
+use eggs_proto::address::is_local;
 use serde_json::json;
 
 use crate::args::{JsonFlag, SecretArgs};
@@ -11,7 +12,7 @@ use crate::failure::Outcome;
 /// Print a link that logs a browser in to the dashboard
 ///
 /// The link works once, within ten minutes, from any machine that can reach the host in the link. The browser
-/// then has your name and role for a day, or until that host restarts. An open cluster needs no login, but
+/// then has your name and role for 30 days, unless you log out or revoke it under Access. An open cluster needs no login, but
 /// draining disks or adding users requires a link made with the cluster's secret.
 #[derive(Debug, Args)]
 pub struct DashboardCommandArgs {
@@ -22,6 +23,9 @@ pub struct DashboardCommandArgs {
     /// [default: the first one that answers]
     #[arg(long, value_name = "HOST:PORT", value_parser = eggs_daemon::args::advertised_address)]
     address: Option<String>,
+    /// Also print the link as a QR code, for a phone
+    #[arg(long, conflicts_with = "json")]
+    qr: bool,
     #[command(flatten)]
     secret: SecretArgs,
     #[command(flatten)]
@@ -54,6 +58,14 @@ impl DashboardCommandArgs {
             }));
         }
         context.out.line(url)?;
+        if let Some(code) = link.qr_code(&address).filter(|_| self.qr) {
+            code.chunks(2).try_for_each(|rows| context.out.line(qr_line(rows)))?;
+            if is_local(&address) {
+                context
+                    .out
+                    .remark("a phone cannot reach that address; name this host with --address HOST:PORT");
+            }
+        }
         context.out.flush()?;
         context.out.remark(match &link.user {
             Some(user) => format!(
@@ -71,4 +83,16 @@ impl DashboardCommandArgs {
         }
         Ok(())
     }
+}
+
+/// Draws two rows of a QR code as one line. It is black on white, whatever the terminal's own colours are.
+fn qr_line(rows: &[Vec<bool>]) -> String {
+    let is_dark = |row: usize, column: usize| rows.get(row).is_some_and(|row| row[column]);
+    let block = |column| match (is_dark(0, column), is_dark(1, column)) {
+        (true, true) => '█',
+        (true, false) => '▀',
+        (false, true) => '▄',
+        (false, false) => ' ',
+    };
+    format!("\x1b[30;107m{}\x1b[0m", (0..rows[0].len()).map(block).collect::<String>())
 }

@@ -21,15 +21,20 @@ use crate::output::{JsonStored, count, json_time, percent, size, stored_remark, 
 use crate::own_part::OwnPart;
 use crate::stderr::warn;
 use crate::tables::{collection_line, disk_table, sort_disks};
+use crate::terminal::Facts;
 
 /// How long `df` waits for the totals, since it must also work when shards are down. The limit leaves time to
 /// fall back to the stored totals.
 const TOTALS_MAX: Duration = Duration::from_secs(6);
 
-/// Print space used and free, by storage class and by disk
+/// The width of the labels below the tables.
+const LABEL_WIDTH: usize = 15;
+
+/// Print the space that files and their history use, and how much more fits
 ///
-/// The last lines show how much more can be stored under the policies of /, and how much live data and
-/// history is stored. Live data is the sum of the files' sizes, and history is the space that purging it would
+/// On a terminal, prints a summary. --all adds the space of each storage class and disk, as output to a pipe
+/// always does. The free space is how much more can be stored under the policies of /.
+/// Live data is the sum of the files' sizes, and history is the space that purging it would
 /// free. Neither includes redundancy. `eggsctl du --past -h -d 1` shows the sizes by directory. Unfinished
 /// multipart uploads of S3 get a line of their own.
 ///
@@ -42,6 +47,12 @@ pub struct DfArgs {
     _human: HumanFlag,
     #[command(flatten)]
     json: JsonFlag,
+    /// On a terminal, also print each storage class and disk
+    #[arg(short, long)]
+    all: bool,
+    /// No effect: all paths share the space of the cluster
+    #[arg(hide = true)]
+    _paths: Vec<std::ffi::OsString>,
 }
 
 #[derive(Debug, Serialize)]
@@ -137,40 +148,54 @@ impl DfArgs {
             })
         } else if map.block_services.is_empty() {
             out.line("no disks have registered yet")
+        } else if out.is_terminal() && !self.all {
+            let mut facts = Facts::default();
+            if let Some(DirectoryUsage { usage, freed_by, .. }) = root {
+                facts.add("used", live_line(&usage, &uploads));
+                facts.add("history", history_line(&usage, freed_by, client.now()));
+            }
+            uploads_line(&uploads).iter().for_each(|line| facts.add("uploads", line));
+            can_store.iter().for_each(|room| facts.add("free", &room.text));
+            eggs_report::redundancy(&map).iter().for_each(|line| facts.add("redundancy", line));
+            eggs_report::offered_redundancy(&map).iter().for_each(|line| facts.add("possible", line));
+            facts.add(
+                "more",
+                "`eggsctl df --all` lists the disks, and `eggsctl du --past -h -d 1` the directories",
+            );
+            out.facts(&facts)
         } else {
             out.line(class_table(&classes))?;
             out.line("")?;
             out.line(disk_table(&map.block_services))?;
             block_limit_line(&map.block_services).map_or(Ok(()), |line| out.line(line))?;
             out.line("")?;
-            if let Some(redundancy) = eggs_report::redundancy(&map) {
-                out.line(format_args!("redundancy:    {redundancy}"))?;
-            }
-            if let Some(offer) = eggs_report::offered_redundancy(&map) {
-                out.line(format_args!("possible:      {offer}"))?;
-            }
-            if let Some(can_store) = can_store {
-                out.line(format_args!("can store:     {}", can_store.text))?;
-            }
-            if let Some(DirectoryUsage { usage, freed_by, .. }) = root {
-                out.line(format_args!(
-                    "live data:     {} in {}",
-                    size(usage.bytes.saturating_sub(upload_bytes)),
-                    count(
-                        usage.files.saturating_sub(uploads.iter().map(|upload| upload.parts).sum()),
-                        "file",
-                        "files"
-                    )
-                ))?;
-                out.line(format_args!("history:       {}", history_line(&usage, freed_by, client.now())))?;
-            }
-            if !uploads.is_empty() {
-                let advice = upload_advice(&ClusterPath::root(), &uploads);
-                out.line(format_args!("uploads:       {}; to {}", advice.cause, advice.advice))?;
-            }
-            out.line(format_args!("deleted files: {}", collection_line(&collection)))
+            let lines = [
+                ("redundancy:", eggs_report::redundancy(&map)),
+                ("possible:", eggs_report::offered_redundancy(&map)),
+                ("can store:", can_store.map(|room| room.text)),
+                ("live data:", root.map(|root| live_line(&root.usage, &uploads))),
+                ("history:", root.map(|root| history_line(&root.usage, root.freed_by, client.now()))),
+                ("uploads:", uploads_line(&uploads)),
+                ("deleted files:", Some(collection_line(&collection))),
+            ];
+            let mut lines = lines.into_iter().filter_map(|(label, line)| Some((label, line?)));
+            lines.try_for_each(|(label, line)| {
+                out.prose(LABEL_WIDTH, format_args!("{label:LABEL_WIDTH$}{line}"))
+            })
         }
     }
+}
+
+/// Describes the current files, without the parts of unfinished uploads.
+fn live_line(usage: &Usage, uploads: &[MultipartUpload]) -> String {
+    let bytes = usage.bytes.saturating_sub(uploads.iter().map(|upload| upload.bytes).sum());
+    let files = usage.files.saturating_sub(uploads.iter().map(|upload| upload.parts).sum());
+    format!("{} in {}", size(bytes), count(files, "file", "files"))
+}
+
+fn uploads_line(uploads: &[MultipartUpload]) -> Option<String> {
+    let advice = upload_advice(&ClusterPath::root(), uploads);
+    (!uploads.is_empty()).then(|| format!("{}; to {}", advice.cause, advice.advice))
 }
 
 /// Returns the totals of the root and the unfinished multipart uploads, or `None` if the shards do not reply.

@@ -188,7 +188,7 @@ impl DiskArgs {
                 tables::name_missing(new.as_slice());
                 change(context, tables::setup(context).replacing_disk(&old, new, !yes).await?, dry_run)
                     .await?;
-                context.out.line(if dry_run {
+                context.out.sentence(if dry_run {
                     "would empty the old disk, and remove it from the disk list"
                 } else {
                     "the old disk was removed from the disk list, and can be unplugged"
@@ -219,7 +219,7 @@ impl DiskArgs {
                 let cost = cost_of_losses(&map, losses.0).filter(|_| is_interactive());
                 accept_risks(risk_of_losses(&map, losses.0).or(cost).as_slice(), yes).await?;
                 client.set_losses(losses.0).await?;
-                redundancy(&heard_map(client).await?).map_or(Ok(()), |text| context.out.line(text))
+                redundancy(&heard_map(client).await?).map_or(Ok(()), |text| context.out.sentence(text))
             }
             DiskCommand::SetFlags { chosen, set, clear } => {
                 let all = |flags: &[u32]| flags.iter().fold(0, |all, flag| all | flag);
@@ -310,7 +310,7 @@ async fn change(context: &CommandContext, change: eggs_setup::DiskChange, dry_ru
     let new = tables::setup(context).change_disks(change).await?;
     context.out.line(disk_table(&new))?;
     let offer = offered_redundancy(&client.cluster_map().await?);
-    offer.map_or(Ok(()), |offer| context.out.line(offer))
+    offer.map_or(Ok(()), |offer| context.out.sentence(offer))
 }
 
 async fn until_empty(context: &CommandContext, ids: &[u64], wait: bool) -> Outcome {

@@ -10,6 +10,9 @@ use crate::args::JsonFlag;
 use crate::context::CommandContext;
 use crate::failure::{CommandFailure, Outcome};
 
+/// The width of the column that says whether a finding is a problem or a note.
+const MARK_WIDTH: usize = 9;
+
 /// Check the cluster, and say how to solve each problem
 ///
 /// Checks hosts, clocks, versions, disks, space, failure domains and settings, whether this machine can reach
@@ -50,9 +53,9 @@ impl DoctorArgs {
         } else {
             for finding in diagnosis.problems.iter().chain(&diagnosis.notes) {
                 let mark = if finding.is_note { "note" } else { "PROBLEM" };
-                out.line(format_args!("{mark:<8} {}: {}", finding.about, finding.what))?;
+                out.prose(MARK_WIDTH, format_args!("{mark:MARK_WIDTH$}{}: {}", finding.about, finding.what))?;
                 for line in finding.advice.lines() {
-                    out.line(format_args!("         {line}"))?;
+                    out.prose(MARK_WIDTH, format_args!("{:MARK_WIDTH$}{line}", ""))?;
                 }
             }
             if let Some(layouts) = &diagnosis.written {

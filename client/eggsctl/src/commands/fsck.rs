@@ -92,7 +92,7 @@ impl FsckArgs {
             out.json(&json(report, loans))
         } else {
             for finding in &report.findings {
-                out.line(format_args!("{}: {}: {}", finding.place, finding.invariant, finding.message))?;
+                out.sentence(format_args!("{}: {}: {}", finding.place, finding.invariant, finding.message))?;
             }
             if let Some(counted) = counts([
                 (loans.nameless_files, "purged file still in use", "purged files still in use"),
@@ -101,7 +101,7 @@ impl FsckArgs {
             ]) {
                 out.line(format_args!("shared contents: {counted}"))?;
             }
-            out.line(summary(&report))
+            out.sentence(summary(&report))
         }
     }
 }

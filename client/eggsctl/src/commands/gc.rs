@@ -94,13 +94,13 @@ impl GcStatus {
         if self.json.json {
             return out.json(&collection);
         }
-        out.line(collection_line(&collection))?;
+        out.sentence(collection_line(&collection))?;
         // The previous line of output already shows whether collection is paused.
         if !collection.state.is_empty() && !collection.paused {
-            out.line(escape(collection.state.as_bytes()))?;
+            out.sentence(escape(collection.state.as_bytes()))?;
         }
         for path in old_policies(client, &map).await {
-            out.line(old_policy_message(&path))?;
+            out.sentence(old_policy_message(&path))?;
         }
         if let Some(more) = more_old_policies(&collection) {
             out.line(more)?;
@@ -141,7 +141,7 @@ impl GcRun {
         if self.json.json {
             context.out.json(&Job::of(&job))
         } else {
-            context.out.line(format_args!("{words}: `eggsctl gc status` shows the progress"))
+            context.out.sentence(format_args!("{words}: `eggsctl gc status` shows the progress"))
         }
     }
 

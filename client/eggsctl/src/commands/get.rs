@@ -10,7 +10,7 @@ use eggs_trees::{ClusterPath, CopyOptions, Event, glob};
 use parking_lot::Mutex;
 use serde::Serialize;
 
-use crate::args::AtArg;
+use crate::args::{AtArg, ImpliedFlags};
 use crate::context::CommandContext;
 use crate::failure::{CommandFailure, Outcome};
 use crate::output::JsonPath;
@@ -37,11 +37,13 @@ use crate::{copies, progress};
 #[derive(Debug, Args)]
 pub struct GetArgs {
     /// Copy directories and everything in them
-    #[arg(short, long, visible_short_alias = 'R')]
+    #[arg(short, long, visible_short_alias = 'R', short_alias = 'a', overrides_with = "recursive")]
     recursive: bool,
     /// Refuse to replace a local file
     #[arg(short = 'n', long)]
     no_clobber: bool,
+    #[command(flatten)]
+    _implied: ImpliedFlags,
     /// Copy even files that have lost data, with zeros in place of the unreadable ranges. Each range is
     /// printed, and the exit code is 1 if there are any. An interrupted copy starts again from the beginning
     #[arg(long)]
@@ -132,6 +134,6 @@ impl GetArgs {
                 incomplete,
             })?;
         }
-        copies::finish(&context.out, result)
+        copies::finish(&context.out, self.recursive && !json, result)
     }
 }

@@ -32,6 +32,8 @@ pub struct LnArgs {
 
 impl LnArgs {
     pub async fn run(self, context: &CommandContext) -> Outcome {
+        // A path in a mount selects the cluster, so it is resolved before connecting.
+        let linked = (!self.symbolic).then(|| crate::args::typed_path(&self.target));
         let client = context.client().await?;
         let target = marked(&self.target).unwrap_or(self.target.as_bytes());
         let mut path = self.path.clone();
@@ -42,9 +44,8 @@ impl LnArgs {
             path = path.join(name);
         }
         let replace = if self.force { Replace::File } else { Replace::Refuse };
-        if !self.symbolic {
-            let target = crate::args::typed_path(&self.target)
-                .map_err(|error| CommandFailure::refused(self.target.display(), error))?;
+        if let Some(linked) = linked {
+            let target = linked.map_err(|error| CommandFailure::refused(self.target.display(), error))?;
             let name = target.name().ok_or_else(|| CommandFailure::refused(&target, "is a directory"))?;
             let directory = client.directory(target.parent()).await.about(&target)?;
             client.make(path.as_bytes()).replace(replace).hard_link(&directory, name).await?;

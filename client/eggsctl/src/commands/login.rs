@@ -55,7 +55,9 @@ impl LoginArgs {
         };
         login.save(&file)?;
         let addresses = login.addresses.join(", ");
-        context.out.line(format_args!("logged in as {} ({}) at {addresses}", login.name, role))
+        let is_unclear = context.out.is_terminal() && role == "none";
+        let role = if is_unclear { "with access to granted directories only" } else { role };
+        context.out.line(format_args!("logged in as {} ({role}) at {addresses}", login.name))
     }
 }
 

@@ -3,11 +3,10 @@
 //! Entries are printed page by page, so a directory with millions of entries is not held in memory. Names are
 //! sorted bytewise, and names that begin with a dot are included.
 
-use std::io::IsTerminal as _;
-
+use bytes::Bytes;
 use clap::{ArgGroup, Args, ValueEnum};
 use eggs_client::Entry;
-use eggs_proto::Time;
+use eggs_proto::{InodeType, Time};
 use eggs_trees::{ClusterPath, Event, ListedEntry, ListingOptions, Moment, Order, TreePath, glob, times};
 use jiff::tz::TimeZone;
 use serde::Serialize;
@@ -18,8 +17,12 @@ use crate::failure::Outcome;
 use crate::output::{
     JsonAttributes, JsonLink, JsonName, JsonPath, Out, by_login, device, json_time, known, permissions, size,
 };
+use crate::owners::{OwnerKind, OwnerNames};
 
 /// List directories
+///
+/// On a terminal, names are printed in columns, and -l shows the names of owners. Other output has one entry on each
+/// line, and numeric owners.
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("past").args(["dead", "deleted"]).multiple(true))]
 #[command(disable_help_flag = true, after_help = format!(
@@ -37,8 +40,17 @@ pub struct LsArgs {
     #[arg(short = 'R', long)]
     recursive: bool,
     /// No effect: names that begin with a dot are always listed
-    #[arg(short, long, hide = true)]
+    #[arg(short, long, short_alias = 'A', hide = true, overrides_with = "all")]
     all: bool,
+    /// Print one name on each line, also on a terminal
+    #[arg(short = '1')]
+    one_column: bool,
+    /// Like -l, but print the ids of owners, also on a terminal
+    #[arg(short, long)]
+    numeric_uid_gid: bool,
+    /// Append / to directories and @ to symbolic links
+    #[arg(short = 'F', long)]
+    classify: bool,
     /// List entries that were deleted, replaced or moved away, instead of current entries. PATH can also be a
     /// deleted name
     #[arg(long)]
@@ -129,19 +141,22 @@ impl LsArgs {
         } else {
             glob::expand(&view, &self.paths).await?
         };
-        let form = match (json, self.long, dead) {
+        let is_long = self.long || self.numeric_uid_gid;
+        let is_terminal = context.out.is_terminal();
+        let form = match (json, is_long, dead) {
             (true, ..) => ListingFormat::Json,
+            (_, false, _) if is_terminal && !self.one_column => ListingFormat::Columns,
             (_, false, _) => ListingFormat::Names,
             (_, true, false) => ListingFormat::Long,
-            (_, true, true) if std::io::stdout().is_terminal() => ListingFormat::DeadHumanReadable,
+            (_, true, true) if is_terminal => ListingFormat::DeadHumanReadable,
             (_, true, true) => ListingFormat::Dead,
         };
         let options = ListingOptions::new()
             .itself(self.directory)
             // Like `ls`, this follows a link unless an option asks about the link itself.
-            .follow_link(!(self.long || self.directory || json))
+            .follow_link(!(is_long || self.directory || json))
             .recursive(self.recursive)
-            .details(!matches!(form, ListingFormat::Names | ListingFormat::Dead))
+            .details(!matches!(form, ListingFormat::Names | ListingFormat::Columns | ListingFormat::Dead))
             .dead(dead)
             .only_deleted(self.deleted)
             .died_since(died[0])
@@ -156,6 +171,8 @@ impl LsArgs {
             form,
             human: self.human.human,
             zone: TimeZone::system(),
+            owners: (is_terminal && !self.numeric_uid_gid).then(OwnerNames::default),
+            classify: self.classify,
             is_first: true,
             has_heading: false,
         };
@@ -189,6 +206,7 @@ impl LsArgs {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ListingFormat {
     Names,
+    Columns,
     Long,
     /// Deleted entries with exact times and the inode, without a heading. Scripts parse this format.
     Dead,
@@ -200,6 +218,9 @@ struct Lines {
     form: ListingFormat,
     human: bool,
     zone: TimeZone,
+    /// Without names, owners are printed as ids.
+    owners: Option<OwnerNames>,
+    classify: bool,
     is_first: bool,
     has_heading: bool,
 }
@@ -221,9 +242,17 @@ impl Lines {
                     out.json_row(&json)
                 });
             }
+            ListingFormat::Columns => {
+                self.is_first = false;
+                let names: Vec<_> = page.iter().map(shown_name).collect();
+                let kinds = entries.map(Entry::kind);
+                return out
+                    .columns(names.iter().zip(kinds).map(|(name, kind)| (&name[..], kind, self.mark(kind))));
+            }
             ListingFormat::Names => vec![String::new(); page.len()],
             ListingFormat::Long => {
-                long_lines(entries, &self.zone, if self.human { size } else { |bytes| bytes.to_string() })
+                let size = if self.human { size } else { |bytes: u64| bytes.to_string() };
+                long_lines(entries, &self.zone, size, self.owners.as_mut())
             }
             ListingFormat::Dead => entries.map(dead_line).collect(),
             ListingFormat::DeadHumanReadable => {
@@ -235,16 +264,29 @@ impl Lines {
         };
         self.is_first = false;
         for (row, before) in page.iter().zip(before) {
-            let name = if row.is_itself { row.path.to_bytes().into() } else { row.entry.name.clone() };
             let after = row.link.as_deref().map(|target| [b" -> ", target].concat());
-            let mut after = after.unwrap_or_default();
+            let mut after = after.unwrap_or_else(|| self.mark(row.entry.kind()).into());
             if self.form == ListingFormat::DeadHumanReadable && row.ended_by.is_some() {
                 after.extend(format!("  ({})", by_login(row.ended_by.as_deref()).trim_start()).bytes());
             }
-            out.named_line(&before, &name, Some(row.entry.kind()), &after)?;
+            out.named_line(&before, &shown_name(row), Some(row.entry.kind()), &after)?;
         }
         Ok(())
     }
+
+    /// Returns the character that -F appends to a name.
+    fn mark(&self, kind: InodeType) -> &'static str {
+        match kind {
+            InodeType::Directory if self.classify => "/",
+            InodeType::Symlink if self.classify => "@",
+            _ => "",
+        }
+    }
+}
+
+/// Returns an operand's whole path, and the name of any other entry.
+fn shown_name(row: &ListedEntry) -> Bytes {
+    if row.is_itself { row.path.to_bytes().into() } else { row.entry.name.clone() }
 }
 
 /// Formats the columns that precede each name in a long listing, aligned within the page.
@@ -252,7 +294,9 @@ fn long_lines<'a>(
     entries: impl IntoIterator<Item = &'a Entry>,
     zone: &TimeZone,
     size: fn(u64) -> String,
+    mut names: Option<&mut OwnerNames>,
 ) -> Vec<String> {
+    let mut owner = |kind, id: u32| names.as_mut().map_or_else(|| id.to_string(), |names| names.of(kind, id));
     let unknown = || "?".to_owned();
     let row = |Entry { target, metadata, .. }: &Entry| {
         let settable = metadata.as_ref().and_then(|found| known(found, found));
@@ -260,8 +304,8 @@ fn long_lines<'a>(
         let mtime = settable.map(|found| found.mtime).filter(|mtime| !mtime.is_unset());
         [
             permissions(*target, settable.map_or(0, |found| found.mode)),
-            settable.map_or_else(unknown, |found| found.uid.to_string()),
-            settable.map_or_else(unknown, |found| found.gid.to_string()),
+            settable.map_or_else(unknown, |found| owner(OwnerKind::User, found.uid)),
+            settable.map_or_else(unknown, |found| owner(OwnerKind::Group, found.gid)),
             metadata.as_ref().map_or_else(unknown, |found| match device(found) {
                 Some([major, minor]) => format!("{major}, {minor}"),
                 None if target.is_directory() => "-".to_owned(),
@@ -324,7 +368,7 @@ fn json_row(path: &TreePath, entry: &Entry, link: Option<&[u8]>) -> JsonRow {
 mod tests {
     use super::*;
     use eggs_client::Metadata;
-    use eggs_proto::{Device, InodeId, InodeType, ShardId, SpecialFile};
+    use eggs_proto::{Device, InodeId, ShardId, SpecialFile};
 
     fn row(name: &str, kind: InodeType, size: u64) -> Entry {
         let inode = InodeId::new(kind, ShardId(1), 3);
@@ -374,12 +418,12 @@ mod tests {
     fn golden_long_listing() {
         let rows = [row("a", InodeType::Directory, 0), row("b", InodeType::File, 12345)];
         assert_eq!(
-            long_lines(&rows, &TimeZone::UTC, |bytes| bytes.to_string()),
+            long_lines(&rows, &TimeZone::UTC, |bytes| bytes.to_string(), None),
             ["drwxr-xr-x 0 1000     - 2023-11-14 22:13:20 ", "-rwxr-xr-x 0 1000 12345 2023-11-14 22:13:20 ",]
         );
         let null = special(row("null", InodeType::File, 0), SpecialFile::CharacterDevice);
         assert_eq!(
-            long_lines(&[null], &TimeZone::UTC, |bytes| bytes.to_string()),
+            long_lines(&[null], &TimeZone::UTC, |bytes| bytes.to_string(), None),
             ["crwxr-xr-x 0 1000 1, 3 2023-11-14 22:13:20 "]
         );
     }

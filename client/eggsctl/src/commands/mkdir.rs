@@ -36,10 +36,16 @@ pub struct MkdirArgs {
 }
 
 impl MkdirArgs {
+    pub fn makes_parents(&self) -> bool {
+        self.parents
+    }
+
     pub async fn run(self, context: &CommandContext) -> Outcome {
         let client = context.client().await?;
         for path in &self.paths {
-            context.out.note(self.make(client, path).await)?;
+            if context.out.note(self.make(client, path).await)?.is_some() {
+                context.out.list(format_args!("made the directory {path}"));
+            }
         }
         Ok(())
     }

@@ -18,6 +18,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use clap::builder::{OsStringValueParser, TypedValueParser as _};
 use clap::{Args, ValueEnum};
 use eggs_daemon::CancellationToken;
 use eggs_mount::Unfit;
@@ -34,6 +35,8 @@ use crate::failure::{CommandFailure, Outcome};
 use crate::logs::leave_terminal;
 
 const INTERRUPTED: &str = "interrupted before it was mounted";
+const ORDER_ADVICE: &str =
+    "Unlike for mount(8), the local directory comes first: `eggsctl mount MOUNTPOINT /PATH`";
 
 /// Mount a directory of the cluster
 ///
@@ -50,7 +53,7 @@ pub struct MountArgs {
     #[arg(value_name = "MOUNTPOINT")]
     mountpoint: PathBuf,
     /// The directory of the cluster to mount
-    #[arg(value_name = "PATH", default_value = "/", value_parser = crate::args::path())]
+    #[arg(value_name = "PATH", default_value = "/", value_parser = OsStringValueParser::new().try_map(|typed| mounted_path(&typed)))]
     path: ClusterPath,
     #[command(flatten)]
     at: AtArg,
@@ -199,6 +202,10 @@ fn exit_outcome(code: Option<i32>) -> Outcome {
     }
 }
 
+fn mounted_path(typed: &std::ffi::OsStr) -> Result<ClusterPath, String> {
+    ClusterPath::typed(typed).map_err(|why| format!("{why}. {ORDER_ADVICE}"))
+}
+
 impl MountArgs {
     /// Returns whether the user ran this command. False in the processes that a mount spawns, which get all
     /// their settings as arguments.
@@ -236,6 +243,10 @@ impl MountArgs {
 
     fn unfit(&self, error: Unfit) -> CommandFailure {
         match error {
+            Unfit::Io(error) if error.kind() == io::ErrorKind::NotFound && !self.path.is_root() => {
+                let reason = format!("no such local directory. {ORDER_ADVICE}");
+                CommandFailure::refused(self.mountpoint.display(), reason)
+            }
             Unfit::Io(error) => self.refused(&error),
             error => CommandFailure::refused(self.mountpoint.display(), error),
         }

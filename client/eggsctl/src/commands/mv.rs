@@ -20,6 +20,9 @@ pub struct MvArgs {
     /// Refuse to replace a file
     #[arg(short = 'n', long)]
     no_clobber: bool,
+    /// No effect: a file is replaced without asking
+    #[arg(short = 'f', long = "force", hide = true)]
+    _force: bool,
     /// Move to exactly DST, even when it is a directory
     #[arg(short = 'T', long)]
     no_target_directory: bool,
@@ -60,7 +63,9 @@ impl MvArgs {
                 exposure::note(&context.out, client, to, &before).await;
                 noted = Some(source.parent());
             }
-            context.out.note(moved.map(drop))?;
+            if let Some(to) = context.out.note(moved)? {
+                context.out.list(format_args!("moved {source} to {to}"));
+            }
         }
         Ok(())
     }

@@ -101,6 +101,6 @@ impl ObjectLockArgs {
                 (None, true) => "locked by a legal hold".to_owned(),
                 (None, false) => "not locked".to_owned(),
             };
-        context.out.line(format_args!("{}: {words}", self.path))
+        context.out.sentence(format_args!("{}: {words}", self.path))
     }
 }

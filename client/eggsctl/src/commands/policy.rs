@@ -156,7 +156,11 @@ impl PolicyArgs {
             }
             out.json(&document)
         } else {
-            print(out, &changed.policies)?;
+            if out.is_terminal() {
+                print_own(out, &path, &changed.policies)?;
+            } else {
+                print(out, &changed.policies)?;
+            }
             print_notes(out, &path, &changed, &former)
         }
     }
@@ -229,6 +233,13 @@ fn json_estimate(estimate: &Collectable) -> Value {
     })
 }
 
+fn print_own(out: &Out, path: &ClusterPath, found: &DirectoryPolicies) -> Outcome {
+    match crate::tables::own_policies(found) {
+        Some(own) => out.sentence(format_args!("{path} now has {own}")),
+        None => out.line(format_args!("{path} now inherits all of its policies")),
+    }
+}
+
 fn print(out: &Out, found: &DirectoryPolicies) -> Outcome {
     for Line { name, text, is_own, .. } in policy::lines(found) {
         out.line(format_args!("{name}={text}{}", if is_own { "" } else { " (inherited)" }))?;
@@ -239,10 +250,10 @@ fn print(out: &Out, found: &DirectoryPolicies) -> Outcome {
 /// Prints warnings and notes about the consequences of a policy change.
 fn print_notes(out: &Out, path: &ClusterPath, changed: &PoliciesChanged, former: &[FormerPolicy]) -> Outcome {
     for warning in changed.warnings() {
-        out.line(format_args!("warning: {warning}"))?;
+        out.sentence(format_args!("warning: {warning}"))?;
     }
     for former in former {
-        out.line(format_args!("note: {}", still_holds(former)))?;
+        out.sentence(format_args!("note: {}", still_holds(former)))?;
     }
     if let Some(estimate) = &changed.collectable {
         let kept = changed.policies.effective.retention.as_ref().and_then(|retention| retention.kept);
@@ -251,18 +262,18 @@ fn print_notes(out: &Out, path: &ClusterPath, changed: &PoliciesChanged, former:
             .is_some_and(|keep| u128::from(keep) < estimate.minimum.as_nanos())
         {
             let minimum = humantime::format_duration(estimate.minimum);
-            out.line(format_args!("note: the cluster keeps deleted files for at least {minimum}; `eggsctl purge` removes them sooner"))?;
+            out.sentence(format_args!("note: the cluster keeps deleted files for at least {minimum}; `eggsctl purge` removes them sooner"))?;
         }
-        out.line(format_args!("note: {}", removal_note(estimate)))?;
+        out.sentence(format_args!("note: {}", removal_note(estimate)))?;
     }
     for note in age_notes(&changed.policies.own, former) {
-        out.line(format_args!("note: {note}"))?;
+        out.sentence(format_args!("note: {note}"))?;
     }
     for note in space_notes(&changed.policies.own) {
-        out.line(format_args!("note: {note}"))?;
+        out.sentence(format_args!("note: {note}"))?;
     }
     if changed.shortages.is_some() {
-        out.line(format_args!(
+        out.sentence(format_args!(
             "note: this applies to new files; `eggsctl restripe {path}` rewrites existing ones"
         ))?;
     }

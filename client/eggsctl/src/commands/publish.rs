@@ -99,7 +99,7 @@ impl PublishArgs {
         }
         if !self.json.json {
             let fixed = quoted(fixed_path);
-            return context.out.line(format_args!(
+            return context.out.sentence(format_args!(
                 "{destination}: published; read this version with --at {at}, or as {fixed} in a mount of /"
             ));
         }

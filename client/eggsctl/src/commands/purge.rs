@@ -154,7 +154,7 @@ impl PurgeArgs {
                 spared: purged.spared().iter().map(|spared| (spared.need, spared.entries)).collect(),
             })?;
         } else if self.yes {
-            context.out.line(format_args!("{}: {words}", self.path))?;
+            context.out.sentence(format_args!("{}: {words}", self.path))?;
         }
         if self.break_locks && self.yes && files > 0 && error.is_none() {
             context.out.flush()?;

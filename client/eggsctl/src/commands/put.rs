@@ -5,6 +5,7 @@ use std::ffi::OsString;
 use clap::Args;
 use eggs_trees::{CopyOptions, Input};
 
+use crate::args::ImpliedFlags;
 use crate::context::CommandContext;
 use crate::destination::split;
 use crate::failure::{CommandFailure, Outcome};
@@ -25,11 +26,13 @@ use crate::{copies, progress};
 #[derive(Debug, Args)]
 pub struct PutArgs {
     /// Copy directories and everything in them
-    #[arg(short, long, visible_short_alias = 'R')]
+    #[arg(short, long, visible_short_alias = 'R', short_alias = 'a', overrides_with = "recursive")]
     recursive: bool,
     /// Refuse to replace a file
     #[arg(short = 'n', long)]
     no_clobber: bool,
+    #[command(flatten)]
+    _implied: ImpliedFlags,
     /// Local files and directories (`-` is standard input), and the path in the cluster to copy them to
     #[arg(required = true, num_args = 2.., value_names = ["SRC", "DST"])]
     paths: Vec<OsString>,
@@ -52,6 +55,6 @@ impl PutArgs {
         let trees = context.trees().await?;
         let (progress, _shown) = progress::start();
         let result = trees.progress(&progress).put(inputs.collect(), &destination, &options).await;
-        copies::finish(&context.out, result)
+        copies::finish(&context.out, self.recursive, result)
     }
 }

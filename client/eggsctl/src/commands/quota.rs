@@ -209,7 +209,7 @@ fn print(context: &CommandContext, rows: &[Row]) -> Outcome {
     for (path, usage) in rows {
         let path = escape(path);
         if let Some(limit) = usage.limits.history_bytes {
-            context.out.line(format!(
+            context.out.sentence(format!(
                 "{path}: {} of history, limit {}",
                 size(usage.past_bytes),
                 size(limit)

@@ -96,7 +96,7 @@ impl RecoverArgs {
             let Fates { live, alone, elsewhere, no_vote, .. } = fates;
             out.json(&JsonRecover { hosts, entries, live, alone, elsewhere, no_vote, recovered })
         } else if is_alone {
-            out.line("No other host has a vote here, so nothing has to be recovered. Start the services of this host.")
+            out.sentence("No other host has a vote here, so nothing has to be recovered. Start the services of this host.")
         } else if lost.is_empty() {
             print_hosts(out, &hosts, entries)
         } else {
@@ -112,47 +112,47 @@ fn print_hosts(out: &Out, hosts: &[JsonHost], entries: u64) -> Outcome {
     });
     out.line(table(["HOST", "GROUPS"], &[1], rows))?;
     out.line(format_args!("The logs on this host contain {}.", count(entries, "entry", "entries")))?;
-    out.line("Specify the permanently lost hosts with --lost, to see what can be recovered.")
+    out.sentence("Specify the permanently lost hosts with --lost, to see what can be recovered.")
 }
 
 fn print_fates(out: &Out, data: &Path, fates: &Fates, lost: &BTreeSet<String>, recovered: bool) -> Outcome {
     let names = lost.iter().map(String::as_str).collect::<Vec<_>>().join(" and ");
     if fates.live > 0 {
-        out.line(format_args!(
+        out.sentence(format_args!(
             "{} a majority without {names}, so no recovery is needed.",
             groups_have(fates.live)
         ))?;
     }
     if fates.elsewhere > 0 {
         let others = fates.others.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
-        out.line(format_args!(
+        out.sentence(format_args!(
             "{} no majority, and also replicas on {others}. They are left unchanged, since only one host can recover them, and the other may have newer changes. Run this command on the other host as well, without --lost. Continue on the host whose logs have more entries: move the other host's data out of its data directory, and add that host to --lost.",
             groups_have(fates.elsewhere)
         ))?;
     }
     if fates.no_vote > 0 {
-        out.line(format_args!(
+        out.sentence(format_args!(
             "{} no majority, and cannot be recovered from this host: it is not a voting member of them, or has only part of their data.",
             groups_have(fates.no_vote)
         ))?;
     }
     if recovered {
-        out.line(format_args!(
+        out.sentence(format_args!(
             "Recovered {} from the data of this host. Start its services, then run `eggsctl fsck`. Never start {names} with their old \
              data.",
             count(fates.alone as u64, "group", "groups")
         ))
     } else if fates.alone > 0 {
-        out.line(format_args!(
+        out.sentence(format_args!(
             "{} no majority, and the only remaining replicas are on this host. With --yes they are recovered from the data in {}:",
             groups_have(fates.alone),
             data.display()
         ))?;
-        out.line("- The last changes may be missing, if they had not reached this host.")?;
-        out.line(format_args!(
+        out.sentence("- The last changes may be missing, if they had not reached this host.")?;
+        out.sentence(format_args!(
             "- File contents may be lost with the disks of {names}. With three hosts and the default policies, this affects all files over 64 KiB. Afterwards, `eggsctl verify -r / --history` lists the affected files."
         ))?;
-        out.line(format_args!(
+        out.sentence(format_args!(
             "- {names} must never be started again with their old data: that would create two conflicting clusters."
         ))
     } else {

@@ -4,7 +4,7 @@ mod report;
 
 use std::ffi::{OsStr, OsString};
 use std::io::IsTerminal as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use clap::builder::{OsStringValueParser, PathBufValueParser, TypedValueParser as _};
@@ -16,7 +16,9 @@ use crate::args::JsonFlag;
 use crate::context::CommandContext;
 use crate::failure::{CommandFailure, Outcome};
 use crate::global::{DEFAULT_DATA, data_directory};
+use crate::in_mount::InMount;
 use crate::{prompt, restoring};
+use eggs_trees::path::quoted;
 
 /// Restore a cluster whose metadata is lost, from the backups on its disks or in a bucket
 ///
@@ -124,6 +126,15 @@ impl RestoreArgs {
                 RestoreSourceArg::Bucket(address) => addresses.push(address),
             }
         }
+        if let Some(first) =
+            disks.first().filter(|_| addresses.is_empty() && disks.iter().all(|path| is_no_disk(path)))
+        {
+            let path = quoted(first.as_os_str().as_encoded_bytes());
+            let reason = format!(
+                "not the directory of a disk: `restore` recovers a lost cluster. `eggsctl undelete {path}` brings back a deleted file, and `eggsctl log {path}` lists its older versions"
+            );
+            return Err(CommandFailure::refused(first.display(), reason));
+        }
         let at =
             self.at.as_ref().map(|at| at.past(times::now())).transpose().map_err(CommandFailure::Usage)?;
         let buckets = eggs_embedded::open_buckets(&addresses, &self.cloud)
@@ -155,7 +166,7 @@ impl RestoreArgs {
 }
 
 async fn ask_for_line(context: &CommandContext, lines: &[BackupLine]) -> Outcome<usize> {
-    context.out.line(
+    context.out.sentence(
         "There are several diverging backup histories, and each may contain changes that the others lack:",
     )?;
     lines.iter().try_for_each(|line| context.out.line(format_args!("  {line}")))?;
@@ -169,6 +180,11 @@ async fn ask_for_line(context: &CommandContext, lines: &[BackupLine]) -> Outcome
 }
 
 /// Parses a `DISK` argument for clap. A bucket may also be written in the syntax of `up --disk`.
+/// Returns whether a path was probably meant as a file in the cluster.
+fn is_no_disk(path: &Path) -> bool {
+    InMount::find_local(path.as_os_str()).is_some() || !path.is_dir()
+}
+
 fn place(typed: OsString) -> Result<RestoreSourceArg, String> {
     if !Address::is_meant(typed.as_encoded_bytes()) {
         return Ok(RestoreSourceArg::Disk(typed.into()));

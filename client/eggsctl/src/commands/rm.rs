@@ -38,6 +38,10 @@ pub struct RmArgs {
 }
 
 impl RmArgs {
+    pub fn ignores_missing(&self) -> bool {
+        self.force
+    }
+
     pub async fn run(self, context: &CommandContext) -> Outcome {
         if self.paths.is_empty() {
             return Ok(());

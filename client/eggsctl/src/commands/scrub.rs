@@ -87,7 +87,7 @@ impl ScrubArgs {
             })
         } else {
             if started.is_empty() {
-                context.out.line(state)?;
+                context.out.sentence(state)?;
             }
             for disk in &map.block_services {
                 let done = started.contains(&disk.id).then(|| "all blocks are checked".to_owned());

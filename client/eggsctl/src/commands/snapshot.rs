@@ -210,7 +210,7 @@ impl SnapshotCreate {
         if self.json.json {
             context.out.json(&JsonSnapshot::of(&made, locked_until))
         } else {
-            context.out.line(format_args!(
+            context.out.sentence(format_args!(
                 "{}: read it with --at {} or --at {}{}",
                 escape(made.name.as_bytes()),
                 quoted(Moment::of_snapshot(&made.name)),

@@ -1,5 +1,7 @@
 //! `stat`: prints everything about an inode: the policies of a directory, how a file is stored.
 
+mod summary;
+
 use clap::Args;
 use eggs_client::{Metadata, Piece, Span, View};
 use eggs_proto::policy::{class_name, layout_name};
@@ -16,15 +18,21 @@ use crate::object_versions::JsonObjectVersion;
 use crate::output::{JsonLink, device, extend, hex, json_crc, json_time, known, octal, with_path};
 use crate::spans::{disk_message, json_piece, json_span, piece_line};
 
-/// Print everything about files and directories
+/// Print the size, dates, owner and safety of files and directories
 ///
-/// Prints inode, type and modification time; for directories also the parent, the shard and the policies; for
+/// On a terminal, prints a summary that includes the number of versions, and the failures that a file's contents
+/// survive. --blocks adds the internals, which are all that is printed to a pipe:
+///
+/// The inode, type and modification time; for directories also the parent, the shard and the policies; for
 /// files the size, the CRCs, and the spans with their blocks, each with its disk. A span with two blocks on
 /// one disk or in one failure domain is marked "crowded", or "exposed" if it would be lost with that domain.
 /// Symbolic links are not followed. A file that shares contents also has pieces: ranges of other files, of
 /// its own spans, or holes.
 #[derive(Debug, Args)]
 pub struct StatArgs {
+    /// On a terminal, also print the internals, such as the blocks of a file and their disks
+    #[arg(long)]
+    blocks: bool,
     #[command(flatten)]
     at: AtArg,
     #[command(flatten)]
@@ -59,8 +67,18 @@ impl StatArgs {
             let Some(found) = out.note(describe(&trees, &view, path).await)? else { continue };
             if self.json.json {
                 documents.push(json(&found));
-            } else {
-                out.line(format_args!("{}{}", if index > 0 { "\n" } else { "" }, text(&found)))?;
+                continue;
+            }
+            if index > 0 {
+                out.line("")?;
+            }
+            if !out.is_terminal() {
+                out.line(text(&found))?;
+                continue;
+            }
+            out.facts(&summary::facts(&trees, &view, &found).await)?;
+            if self.blocks {
+                out.line(format_args!("\n{}", text(&found)))?;
             }
         }
         if self.json.json {

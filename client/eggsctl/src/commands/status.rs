@@ -1,5 +1,7 @@
 //! `status`: prints the health of the cluster, evaluated with the same rules that the registry uses.
 
+mod summary;
+
 use clap::Args;
 use eggs_client::Client;
 use eggs_proto::{GroupId, pb};
@@ -14,7 +16,13 @@ use crate::output::count;
 use crate::own_part::OwnPart;
 use crate::tables::{self, collection_line, disk_table, host_table, more_old_policies, sort_disks};
 
-/// Print the health of the cluster: what it can lose, replicas, leaders, hosts, disks
+/// The width of the labels in the detailed output.
+const LABEL_WIDTH: usize = 13;
+
+/// Print the health of the cluster, and the failures that it survives
+///
+/// On a terminal, prints a summary and the hosts and disks that have a problem. --all prints every host and disk,
+/// and the state of the replicas, as output to a pipe always does.
 ///
 /// Users without a role in the cluster get their granted directories instead.
 ///
@@ -23,6 +31,9 @@ use crate::tables::{self, collection_line, disk_table, host_table, more_old_poli
 pub struct StatusArgs {
     #[command(flatten)]
     json: JsonFlag,
+    /// On a terminal, print all details instead of a summary
+    #[arg(short, long)]
+    all: bool,
     /// Exit with 1 unless the cluster is healthy and every group has a leader and all of its replicas, none
     /// of them far behind. In a healthy cluster no file depends on one host, unless the disks allow nothing
     /// better
@@ -35,6 +46,10 @@ pub struct StatusArgs {
 }
 
 impl StatusArgs {
+    pub fn waits(&self) -> bool {
+        self.wait
+    }
+
     pub async fn run(self, context: &CommandContext) -> Outcome {
         let client = context.client().await?;
         // A user without a cluster role cannot see the cluster's health, so `--check` and `--wait` fail for
@@ -58,12 +73,14 @@ impl StatusArgs {
         }
         if self.json.json {
             out.json(&status)?;
+        } else if out.is_terminal() && !self.all && context.global.verbose == 0 {
+            out.facts(&summary::facts(&status, &map, &context.global.shuckle()))?;
         } else {
             let shuckle = context.global.shuckle();
             out.line(format_args!("cluster      {} at {}", client.cluster_id(), shuckle.join(", ")))?;
-            out.line(text(&status, &map, &shuckle))?;
+            out.prose(LABEL_WIDTH, text(&status, &map, &shuckle))?;
             let collection = &status.collection;
-            out.line(format_args!("collected    {}", collection_line(collection)))?;
+            out.prose(LABEL_WIDTH, format_args!("collected    {}", collection_line(collection)))?;
             if collection.old_policies_total > 0 {
                 let directories = count(collection.old_policies_total, "directory keeps", "directories keep");
                 out.line(format_args!(
@@ -95,7 +112,7 @@ impl StatusArgs {
             return out.json(&json!({ "cluster": cluster, "user": user, "directories": own.json() }));
         }
         out.line(format_args!("cluster  {cluster} at {}", context.global.shuckle().join(", ")))?;
-        out.line(format_args!(
+        out.sentence(format_args!(
             "user     {user}; viewing hosts, disks and their health requires a role in the cluster"
         ))?;
         out.line("")?;

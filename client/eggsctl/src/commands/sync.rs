@@ -12,12 +12,13 @@ use std::time::Duration;
 use clap::Args;
 use eggs_client::{Client, Login, View};
 use eggs_cloud::{Address, Bucket};
-use eggs_trees::{Event, Location, SyncChange, SyncOptions, SyncPattern, Synced, glob, sizes, times};
+use eggs_trees::{Event, Location, SyncOptions, SyncPattern, Synced, glob, sizes, times};
 use serde::Serialize;
 
 use crate::args::{AtArg, JsonFlag};
 use crate::context::CommandContext;
 use crate::failure::{CommandFailure, Outcome};
+use crate::in_mount::InMount;
 use crate::output::{Out, count, size};
 use crate::{copies, progress};
 
@@ -99,6 +100,9 @@ pub struct SyncArgs {
     /// cluster
     #[arg(short, long, requires = "follow")]
     yes: bool,
+    /// No effect: a sync is always recursive, preserves attributes, and shows its progress on a terminal
+    #[arg(short = 'a', long = "archive", short_aliases = ['r', 'P', 'z'], aliases = ["recursive", "progress"], action = clap::ArgAction::Count, hide = true)]
+    _implied: u8,
     #[command(flatten)]
     at: AtArg,
     #[command(flatten)]
@@ -148,8 +152,7 @@ impl JsonSyncReport {
 
 impl SyncArgs {
     pub async fn run(self, context: &CommandContext) -> Outcome {
-        let source = Location::typed(&self.source)?;
-        let destination = Location::typed(&self.destination)?;
+        let [source, destination] = self.locations()?;
         let options = self.options()?;
         let Some(file) = &self.source_login else {
             return self.once(context, context.client().await?, source, destination, options).await;
@@ -170,6 +173,22 @@ impl SyncArgs {
         let outcome = self.once(context, &reader, source, destination, options).await;
         let _ = tokio::time::timeout(SOURCE_CLOSE_MAX, reader.close()).await;
         outcome
+    }
+
+    /// Parses the operands. If neither is marked as a path in the cluster, a path in a mount is read as one.
+    fn locations(&self) -> Outcome<[Location; 2]> {
+        let locations = [Location::typed(&self.source)?, Location::typed(&self.destination)?];
+        if locations.iter().any(|location| matches!(location, Location::Cluster(_))) {
+            return Ok(locations);
+        }
+        Ok(locations.map(|location| match &location {
+            Location::Local(path) if !Address::is_meant(path.as_os_str().as_bytes()) => {
+                InMount::find_local(path.as_os_str())
+                    .and_then(|found| found.take().ok())
+                    .map_or(location, Location::Cluster)
+            }
+            _ => location,
+        }))
     }
 
     fn options(&self) -> Outcome<SyncOptions> {
@@ -304,10 +323,5 @@ async fn expand(source: Location, view: &View) -> Outcome<Location> {
 /// Prints a line of a dry run.
 fn print_plan(out: &Out, event: Event<'_>) -> Outcome {
     let Event::WouldSync { change, path, is_directory } = event else { return Ok(()) };
-    let mark = match change {
-        SyncChange::Add => "+ ",
-        SyncChange::Update => "~ ",
-        SyncChange::Remove => "- ",
-    };
-    out.named_line(mark, path, None, if is_directory { b"/" } else { b"" })
+    out.named_line(copies::change_mark(change), path, None, if is_directory { b"/" } else { b"" })
 }

@@ -164,7 +164,10 @@ impl UndeleteArgs {
                 UndeletedContents::AsOf(at) => format!("as of {}", times::readable(at)),
                 UndeletedContents::Removed { since, .. } => format!("deleted at {}", times::readable(since)),
             };
-            out.line(format_args!("{path}: {restore} {}, {when}", counted.as_deref().unwrap_or("nothing")))?;
+            out.sentence(format_args!(
+                "{path}: {restore} {}, {when}",
+                counted.as_deref().unwrap_or("nothing")
+            ))?;
         } else if is_list && inode.is_some() && !self.dry_run {
             out.line(format_args!("{path}: restored"))?;
         }
@@ -192,6 +195,10 @@ async fn note_remaining(out: &Out, trees: &Trees, path: &ClusterPath, undeleted:
 fn print_event(dry_run: bool, out: &Out, event: Event<'_>) -> Outcome {
     let (mark, path, inode) = match event {
         Event::Undeleted { path, inode } if dry_run => ("+ ", path, inode),
+        Event::Undeleted { path, .. } => {
+            out.list(format_args!("restored {path}"));
+            return Ok(());
+        }
         Event::Displaced { path, inode } if dry_run => ("- ", path, inode),
         Event::StaysElsewhere { path, inode, now } => {
             let words = if inode.is_directory() {

@@ -262,7 +262,7 @@ impl UpArgs {
         let text = ready(seconds, (&data, &log), (cluster.address(), s3), &usual, &hosts, state);
         let out = &context.out;
         // Ignore write errors: a running cluster must not stop because the reader of its output has exited.
-        let _ = out.line(text).and_then(|()| out.flush());
+        let _ = out.prose(READY_INDENT, text).and_then(|()| out.flush());
         if self.background {
             logs::leave_terminal(&log).about(log.display())?;
         }
@@ -349,7 +349,7 @@ impl UpArgs {
                 ),
             });
         }
-        context.out.bytes(&said)?;
+        context.out.prose(READY_INDENT, String::from_utf8_lossy(&said).trim_end())?;
         context.out.flush()
     }
 
@@ -454,6 +454,8 @@ fn interrupted(data: &Path) -> CommandFailure {
     CommandFailure::refused(data.display(), "interrupted before the cluster was ready")
 }
 
+/// The column at which the values in the message of a ready cluster begin.
+const READY_INDENT: usize = 13;
 /// Environment variable that passes the program name, as the user typed it, to the background process.
 const PROGRAM: &str = "EGGSCTL_PROGRAM";
 
@@ -510,7 +512,7 @@ fn ready(
     // not mounted.
     let new = if is_new {
         format!(
-            "new        and empty, since that directory contained no cluster. `{program} restore` recovers a lost cluster from its disks\n  "
+            "new        this cluster is new and empty. If you expected your files here, `{program} restore` recovers a lost cluster from its disks\n  "
         )
     } else {
         String::new()

@@ -114,7 +114,11 @@ impl VerifyArgs {
             VerifyOptions::new().recursive(self.recursive).history(self.history).no_repair(!self.report);
         let sum = context.out.summary(trees.progress(&progress).verify(&paths, &options).await)?;
         drop(shown);
-        if json { context.out.json(&lists.lock().document(&sum)) } else { context.out.line(last_line(&sum)) }
+        if json {
+            context.out.json(&lists.lock().document(&sum))
+        } else {
+            context.out.sentence(last_line(&sum))
+        }
     }
 }
 

@@ -21,6 +21,7 @@ mod locks;
 mod metrics;
 mod model;
 mod naming;
+mod operands;
 mod options;
 mod others;
 mod outages;

@@ -130,3 +130,35 @@ fn journal_of_a_new_mount_is_replayed_in_a_cluster_of_0_5_0() {
     up.ctl().with_programs(old_programs("0.5.0")).ok("verify -r /d");
     up.stop();
 }
+
+/// Scripts read this output, whatever the same commands show at a terminal.
+#[test]
+fn piped_output_and_exit_codes_are_those_of_0_5_0() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl().in_folder(folder.path());
+    let old_ctl = ctl.with_programs(old_programs("0.5.0"));
+    ctl.ok("mkdir -p /d/below");
+    for (path, size) in [("/d/large", 1 << 20), ("/d/small", 9), ("/d/small", 10), ("/d/gone", 3)] {
+        ctl.run_with(["put", "-", path], &bytes(size, 1)).ok();
+    }
+    ctl.ok("rm /d/gone");
+    ctl.ok("ln -s large /d/link");
+    let commands = "ls /d; ls -lhR /; ls -l --deleted /d; ls --json /d; ls /d/none; ls relative; stat /d /d/large /d/link; \
+        stat --json /d/large; tree; du -h; find /d --name large; cat /d/small; readlink /d/link; checksum /d/large; \
+        policy set /d keep=40d; policy get /d; cp -r /d/below /copy; mv /none /d; rm -fv /none; mkdir -pv /d; \
+        sync -n eggs:/d local; log --json /d/small";
+    for words in commands.split("; ") {
+        let [old, new] = [&old_ctl, &ctl].map(|ctl| ctl.run(words.split(' ')));
+        assert_eq!((new.code, new.text()), (old.code, old.text()), "{words}");
+    }
+    // The figures of these commands change by themselves, so only the first word of each line is compared.
+    for command in ["status", "df"] {
+        let first_words = |ctl: &Ctl| {
+            let text = ctl.ok(command).text();
+            text.lines().map(|line| line.split(' ').next().unwrap_or_default().to_owned()).collect::<Vec<_>>()
+        };
+        until(command, TOO_LONG, || (first_words(&ctl) == first_words(&old_ctl)).then_some(()));
+    }
+    up.stop();
+}

@@ -102,9 +102,11 @@ fn default_scratch() -> PathBuf {
 fn print(out: &Out, drilled: &DrillOutcome) -> Outcome {
     let DrillOutcome { place, cut, files, directories, spans, problems, .. } = drilled;
     if !problems.is_empty() {
-        return problems.iter().try_for_each(|problem| out.line(format_args!("{place}: failed: {problem}")));
+        return problems
+            .iter()
+            .try_for_each(|problem| out.sentence(format_args!("{place}: failed: {problem}")));
     }
-    out.line(format_args!(
+    out.sentence(format_args!(
         "{place}: passed: the backup of {} contains {} and {}, and fsck is clean; the blocks of {} are present, and {} were read",
         times::readable(*cut),
         count(*files, "file", "files"),

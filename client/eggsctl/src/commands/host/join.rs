@@ -171,7 +171,7 @@ impl HostReplace {
         }
         let joined = tables::setup(context).replace(&host, &invitation).await?;
         let Joined { name, address, .. } = joined;
-        context.out.line(format_args!("{name} is replaced by this machine, at {address}, and the cluster is healthy\nnever start the old machine with its data again"))
+        context.out.sentence(format_args!("{name} is replaced by this machine, at {address}, and the cluster is healthy\nnever start the old machine with its data again"))
     }
 }
 
@@ -180,11 +180,13 @@ fn what_comes_next(joined: &Joined) -> String {
     let mut lines = vec![format!("{name} is a host of cluster {cluster}, at {address}")];
     lines.extend(joined.login.iter().map(|login| format!("you are logged in as {login} (admin)")));
     let hosts = count(joined.hosts_missing as u64, "more host", "more hosts");
-    if !joined.invitations.is_empty() {
+    if joined.login.is_some() || !joined.invitations.is_empty() {
         lines.push(
             "keep a copy of /var/lib/eggsfs/secret in a safe place: anyone who has it has full access"
                 .to_owned(),
         );
+    }
+    if !joined.invitations.is_empty() {
         lines.push(format!("next, on {hosts}, with their own disks; each line works once, within an hour:"));
         let join = |line: &Invitation| format!("  eggsctl host join {} --disk PATH…", line.to_line());
         lines.extend(joined.invitations.iter().map(join));

@@ -78,7 +78,7 @@ impl MayStop {
                 next_step: obstacle.as_ref().map(|obstacle| obstacle.next_step().to_owned()),
             });
         }
-        context.out.line(match obstacle {
+        context.out.sentence(match obstacle {
             None => format!("{host} may stop"),
             Some(obstacle) => format!("{host} must not stop: {obstacle}. Next: {}", obstacle.next_step()),
         })
@@ -95,7 +95,7 @@ impl MayRemove {
                 context.out.fail();
             }
             if !self.json.json {
-                context.out.line(match &left {
+                context.out.sentence(match &left {
                     Some(left) => {
                         format!("{host} must not be removed: {}. Next: {}", left.what, left.command)
                     }

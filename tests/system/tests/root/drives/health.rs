@@ -161,9 +161,9 @@ fn oversized_drain_asks_for_confirmation_and_doctor_reports_actual_layout() {
     }
     until("the drives report their use", TOO_LONG, || (free_bytes() < capacity * 2 / 5).then_some(()));
     let disk = disk_of(&drives[0]);
-    let asked = at_terminal(&ctl, &format!("disk drain {}", disk.display()), "n\n").code(1).text();
+    let asked = ctl.at_terminal(&format!("disk drain {}", disk.display()), 0, "n\n").code(1).text();
     assert!(asked.contains("do not fit on the other drives"), "{asked}");
-    let asked = at_terminal(&ctl, "disk set-losses 3", "n\n").code(1).text();
+    let asked = ctl.at_terminal("disk set-losses 3", 0, "n\n").code(1).text();
     assert!(asked.contains("would not fit"), "{asked}");
     assert!(asked.contains("too few drives to survive 3 losses"), "{asked}");
 
@@ -223,9 +223,9 @@ fn small_drive_adds_space_and_unsafe_commands_ask_for_confirmation() {
     let paths =
         [&drives[0], &drives[1], &drives[2], &small].map(|drive| disk_of(drive).display().to_string());
     ctl.refused(&format!("disk drain --yes {}", paths.join(" ")), &["stop all writes"]);
-    let too_wide = at_terminal(&ctl, "policy set / span=10+4", "n\n").code(1).text();
+    let too_wide = ctl.at_terminal("policy set / span=10+4", 0, "n\n").code(1).text();
     assert!(too_wide.contains("needs 14") && too_wide.contains("Go on?"), "{too_wide}");
-    assert!(!at_terminal(&ctl, "policy set / stripe=1M", "").code(0).text().contains("Go on?"));
+    assert!(!ctl.at_terminal("policy set / stripe=1M", 0, "").code(0).text().contains("Go on?"));
     ctl.ok("mkdir /scratch /scratch/kept");
     ctl.ok("policy set /scratch span=mirror1");
     ctl.ok("policy set /scratch/kept span=mirror2");
@@ -238,7 +238,7 @@ fn small_drive_adds_space_and_unsafe_commands_ask_for_confirmation() {
         (&drain, "y\n", 0),
     ] {
         assert_eq!(can_lose(&ctl, "devices"), 1);
-        let asked = at_terminal(&ctl, command, answer).code(code).text();
+        let asked = ctl.at_terminal(command, 0, answer).code(code).text();
         assert!(asked.contains("only one copy") && asked.contains("Go on?"), "{asked}");
     }
     files.until_all_are(&ctl, "mirror1");
@@ -266,14 +266,4 @@ fn drain_waits_for_an_upload_whose_stripes_need_more_drives_than_would_remain() 
     assert_eq!(can_lose(&ctl, "devices"), 1);
     let _away = take_away(&ctl, &drives[..2]);
     assert!(ctl.run(["cat", "/upload"]).code(0).stdout == contents);
-}
-
-fn at_terminal(ctl: &Ctl, words: &str, typed: &str) -> eggs_tests::Outcome {
-    let eggsctl = ctl.command(words.split(' '));
-    let line =
-        std::iter::once(eggsctl.get_program()).chain(eggsctl.get_args()).map(|word| word.to_str().unwrap());
-    let mut script = Command::new("script");
-    script.args(["-qec", &line.collect::<Vec<_>>().join(" "), "/dev/null"]);
-    script.envs(eggsctl.get_envs().filter_map(|(name, value)| Some((name, value?))));
-    run(&mut script, typed.as_bytes(), TOO_LONG)
 }

@@ -1,0 +1,198 @@
+//! Leads from commands and options that people know from other tools to those of `eggsctl`.
+
+use std::ffi::OsString;
+
+use clap::builder::StyledStr;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::{CommandFactory as _, Parser as _};
+
+use super::EggsctlCli;
+
+/// Commands that do not exist, each with the command that does their job.
+const COMMANDS: [(&[&str], &str); 24] = [
+    (
+        &["start", "run", "serve", "server", "init", "format", "mkfs"],
+        "`eggsctl up --detach` starts a cluster on this machine",
+    ),
+    (&["restart"], "run `eggsctl down`, and then `eggsctl up --detach`"),
+    (&["version"], "`eggsctl --version` prints the version"),
+    (&["info", "show"], "`eggsctl status` describes the cluster, and `eggsctl stat PATH` a file"),
+    (
+        &["head", "tail", "less", "more", "grep", "wc"],
+        "pipe the output of `eggsctl cat PATH` to that program",
+    ),
+    (&["rsync", "mirror"], "`eggsctl sync DIR eggs:/DIR` copies what differs"),
+    (
+        &["scp", "import", "add"],
+        "`eggsctl put FILE /DIR` stores a file, and `eggsctl get /FILE .` fetches one",
+    ),
+    (
+        &["trash", "deleted"],
+        "`eggsctl find --deleted` lists deleted files, and `eggsctl undelete PATH` restores one",
+    ),
+    (&["undo", "unrm", "untrash"], "`eggsctl undelete PATH` restores a deleted file"),
+    (
+        &["rollback", "revert", "checkout"],
+        "`eggsctl cp --at TIME FILE FILE` rolls a file back, and `eggsctl sync --at TIME --delete eggs:/DIR eggs:/DIR` a directory",
+    ),
+    (&["prune", "empty-trash", "clean", "cleanup"], "`eggsctl purge PATH` removes history permanently"),
+    (&["free", "usage", "space"], "`eggsctl df` shows the free space, and `eggsctl du -h -d 1` what uses it"),
+    (&["drives", "nodes"], "`eggsctl status --all` lists the hosts and disks"),
+    (&["useradd", "adduser"], "`eggsctl user add NAME --role writer` adds a user"),
+    (&["passwd"], "users have logins instead of passwords; `eggsctl user renew NAME` makes a new one"),
+    (&["mb", "bucket", "mkbucket"], "a bucket is a directory: `eggsctl mkdir /NAME`"),
+    (&["link", "presign", "url"], "`eggsctl share PATH` makes a link that works without a login"),
+    (&["ui", "web", "gui", "open", "console"], "`eggsctl dashboard` prints a link to the dashboard"),
+    (&["chgrp"], "`eggsctl chown :GROUP PATH` changes the group"),
+    (
+        &["cd", "pwd"],
+        "there is no working directory; write paths as /path, or work in a mount: `eggsctl mount DIR`",
+    ),
+    (&["md5sum", "sha256sum", "hash", "sum"], "`eggsctl checksum PATH` prints a checksum"),
+    (
+        &["logs"],
+        "`eggsctl events` lists what has happened in the cluster, and `eggsctl log PATH` the versions of a file",
+    ),
+    (&["check"], "`eggsctl doctor` checks the cluster, and `eggsctl verify -r PATH` the files"),
+    (
+        &["config", "set", "retention"],
+        "`eggsctl policy set PATH keep=30d` changes the settings of a directory",
+    ),
+];
+
+const ADDRESS_OPTIONS: [&str; 7] =
+    ["--host", "--cluster", "--address", "--url", "--endpoint", "--endpoint-url", "-H"];
+/// Options that a command does not have, each with the option that does their job if the command has that one.
+const OPTIONS: [(&[&str], &str, &str); 6] = [
+    (&["--force", "-f", "-y"], "yes", "--yes skips the confirmation"),
+    (&["--format", "--output", "-o", "-c", "--printf"], "json", "--json prints every field for scripts"),
+    (
+        &["--time", "--date", "--snapshot", "--before", "--as-of"],
+        "at",
+        "--at takes a time or the name of a snapshot",
+    ),
+    (&["-mtime", "-mmin", "--mtime"], "newer", "--newer and --older take an age, as in --newer 7d"),
+    (&["-size", "--size"], "min-size", "--min-size and --max-size take a size, as in --min-size 10M"),
+    (&["--trash", "--removed"], "deleted", "--deleted lists deleted files"),
+];
+/// The options of find(1) that `eggsctl find` spells differently.
+const FIND_OPTIONS: [(&str, &str); 5] = [
+    ("-name", "--name"),
+    ("-type", "--type"),
+    ("-maxdepth", "--max-depth"),
+    ("-print0", "-0"),
+    ("-deleted", "--deleted"),
+];
+
+/// Handles arguments that clap has rejected with `error`. Replaces spellings that have only one meaning, and parses
+/// the arguments again. If they are still invalid, returns the error with a tip.
+pub fn retry(arguments: &mut [OsString], mut error: clap::Error) -> Result<EggsctlCli, clap::Error> {
+    let root = EggsctlCli::command();
+    let mut command = &root;
+    for argument in &arguments[1..] {
+        command = command.find_subcommand(argument).unwrap_or(command);
+    }
+    if error.kind() == ErrorKind::UnknownArgument && command.get_name() == "find" {
+        for argument in arguments.iter_mut() {
+            if let Some((_, own)) = FIND_OPTIONS.iter().find(|(other, _)| argument == other) {
+                *argument = own.into();
+            }
+        }
+        match EggsctlCli::try_parse_from(&*arguments) {
+            Ok(cli) => return Ok(cli),
+            Err(other) => error = other,
+        }
+    }
+    let tip = match error.kind() {
+        ErrorKind::InvalidSubcommand if command.get_name() == root.get_name() => command_tip(&error),
+        ErrorKind::UnknownArgument => option_tip(command, arguments),
+        _ => None,
+    };
+    if let Some(tip) = tip {
+        error.remove(ContextKind::SuggestedSubcommand);
+        error.remove(ContextKind::SuggestedArg);
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![StyledStr::from(tip)]));
+    }
+    Err(error)
+}
+
+fn command_tip(error: &clap::Error) -> Option<&'static str> {
+    let typed = error.get(ContextKind::InvalidSubcommand)?.to_string();
+    COMMANDS.iter().find(|(others, _)| others.contains(&typed.as_str())).map(|(_, tip)| *tip)
+}
+
+fn option_tip(command: &clap::Command, arguments: &[OsString]) -> Option<&'static str> {
+    let has = |option: &str| {
+        let spellings = |own: &clap::Arg| {
+            [own.get_long().map(|long| format!("--{long}")), own.get_short().map(|short| format!("-{short}"))]
+        };
+        command.get_arguments().flat_map(spellings).flatten().any(|own| own == option)
+    };
+    let typed = arguments.iter().filter_map(|argument| argument.to_str()?.split('=').next());
+    typed.filter(|option| !has(option)).find_map(|option| {
+        if ADDRESS_OPTIONS.contains(&option) {
+            return Some("--shuckle HOST:PORT names the cluster, and so does --server");
+        }
+        let is_meant =
+            |(others, own, _): &&(&[&str], &str, &str)| others.contains(&option) && has(&format!("--{own}"));
+        OPTIONS.iter().find(is_meant).map(|(.., tip)| *tip)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(line: &str) -> Result<&'static str, String> {
+        let mut arguments: Vec<OsString> =
+            ["eggsctl"].into_iter().chain(line.split(' ')).map(OsString::from).collect();
+        let parsed = EggsctlCli::try_parse_from(&arguments).or_else(|error| retry(&mut arguments, error));
+        parsed.map(|cli| cli.command.name()).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn spellings_of_other_tools_work() {
+        for (line, name) in [
+            ("stop", "down"),
+            ("--server a:1 list -1 -lA /", "ls"),
+            ("upload -av a /", "put"),
+            ("cp -af a eggs:/b", "cp"),
+            ("sync -avzP a eggs:/b", "sync"),
+            ("find / -name a -type f -maxdepth 2", "find"),
+            ("df -h .", "df"),
+        ] {
+            assert_eq!(parse(line), Ok(name), "{line}");
+        }
+    }
+
+    #[test]
+    fn other_guesses_get_a_tip() {
+        for (line, tip) in [
+            ("start", "`eggsctl up --detach`"),
+            ("ls --host=a:1 /", "--shuckle HOST:PORT"),
+            ("--cluster a:1 ls", "--shuckle HOST:PORT"),
+            ("purge --force /a", "--yes"),
+            ("find / -name a -mtime -7", "--newer 7d"),
+            ("mount /Photos eggs", "the local directory comes first"),
+        ] {
+            let error = parse(line).unwrap_err();
+            assert!(error.contains(tip), "{line}: {error}");
+        }
+    }
+
+    #[test]
+    fn tips_are_only_for_missing_commands_and_name_existing_ones() {
+        let root = EggsctlCli::command();
+        for (others, tip) in COMMANDS {
+            assert!(others.iter().all(|other| root.find_subcommand(other).is_none()), "{others:?}");
+            for line in tip.split('`').filter_map(|part| part.strip_prefix("eggsctl ")) {
+                let line = line
+                    .replace("GROUP", "0")
+                    .replace(" PATH", " /a")
+                    .replace("TIME FILE FILE", "1h /a /a")
+                    .replace("TIME", "1h");
+                assert!(line == "--version" || parse(&line).is_ok(), "{line}: {:?}", parse(&line));
+            }
+        }
+    }
+}
