@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use eggs_client::{Piece, Span};
-use eggs_proto::pb::{BlockServiceInfo, Blocks};
+use eggs_proto::pb::{BlockServiceInfo, Blocks, ClusterMapReply};
 use eggs_proto::{InodeId, flags};
 use futures_util::future::BoxFuture;
 
@@ -16,13 +16,13 @@ const SOURCES_MAX: usize = 256;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Survival {
-    /// Too many of its disks are offline or lost to read it now.
+    /// Too many of the file's disks are offline or lost to read it now.
     Unreadable,
-    /// It stays readable if any `drives` drives fail, or any `hosts` hosts.
+    /// The file stays readable if any `drives` data drives fail, or any `hosts` hosts.
     Losses { drives: u32, hosts: u32 },
-    /// It is as safe as the cloud bucket that holds it.
+    /// The file is as safe as the cloud bucket that holds it.
     InBucket,
-    /// It has no blocks, so it is as safe as the metadata.
+    /// The file has no blocks, so it is as safe as the metadata.
     InMetadata,
 }
 
@@ -30,7 +30,8 @@ impl Survival {
     fn of_span(span: &Span, disks: &Disks) -> Survival {
         let Some(blocks) = &span.blocks else { return Survival::InMetadata };
         let working = working_disks(blocks, disks);
-        if span.copy_block().is_some() || working.iter().any(|disk| flags::is_bucket(disk.flags)) {
+        let copy = span.copy_block().and_then(|copy| disks.get(copy.block_service));
+        if copy.is_some_and(is_working) || working.iter().any(|disk| flags::is_bucket(disk.flags)) {
             return Survival::InBucket;
         }
         let Some(spare) = working.len().checked_sub(blocks.data as usize) else {
@@ -57,7 +58,11 @@ impl Survival {
 /// Returns the disk of each block that can be read now.
 fn working_disks<'a>(blocks: &Blocks, disks: &'a Disks) -> Vec<&'a BlockServiceInfo> {
     let known = blocks.blocks.iter().filter_map(|block| disks.get(block.block_service));
-    known.filter(|disk| flags::readable(disk.flags) && disk.flags & flags::STALE == 0).collect()
+    known.filter(|disk| is_working(disk)).collect()
+}
+
+fn is_working(disk: &BlockServiceInfo) -> bool {
+    flags::readable(disk.flags) && disk.flags & flags::STALE == 0
 }
 
 /// Identifies the physical drive of a disk. Several disks can be directories on one drive.
@@ -84,6 +89,14 @@ fn groups_to_spare<G: Ord>(groups: impl Iterator<Item = G>, spare: usize) -> u32
     failed
 }
 
+/// Returns how many more hosts the shard of `file` can lose and still have a majority.
+fn spare_replicas(map: &ClusterMapReply, file: InodeId) -> u32 {
+    let shard = map.groups.iter().find(|group| group.group == u32::from(file.shard().0));
+    let voters = shard.map_or(&[][..], |shard| &shard.voters);
+    let alive = map.stores.iter().filter(|store| store.alive && voters.contains(&store.id)).count();
+    alive.saturating_sub(voters.len() / 2 + 1) as u32
+}
+
 impl Trees {
     /// Returns which failures the contents of `file` survive, including the data that it shares with other files.
     /// Returns `None` if it shares data with hundreds of files. This does not read the blocks, so it does not
@@ -91,7 +104,9 @@ impl Trees {
     pub fn survival(&self, file: InodeId) -> BoxFuture<'_, Result<Option<Survival>>> {
         Box::pin(async move {
             let about = format!("inode {file}");
-            let disks = Disks::of(self.client.cluster_map().await.about(&about)?);
+            let map = self.client.cluster_map().await.about(&about)?;
+            let metadata = Survival::Losses { drives: u32::MAX, hosts: spare_replicas(&map, file) };
+            let disks = Disks::of(map);
             let mut survival = Survival::InMetadata;
             let mut seen = BTreeSet::from([file]);
             let mut waiting = vec![file];
@@ -106,14 +121,18 @@ impl Trees {
                     return Ok(None);
                 }
             }
-            Ok(Some(survival))
+            Ok(Some(if matches!(survival, Survival::Losses { .. }) {
+                survival.and(metadata)
+            } else {
+                survival
+            }))
         })
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use eggs_proto::pb::{Block, ClusterMapReply};
+    use eggs_proto::pb::Block;
 
     use super::*;
 

@@ -103,9 +103,15 @@ fn survival_text(survival: Survival) -> String {
     let any = |number: u32, one, many| format!("any {}", count(number.into(), one, many));
     match survival {
         Survival::Losses { drives: 0, .. } => "no failure: losing one drive can lose this file".to_owned(),
-        Survival::Losses { drives, hosts: 0 } => format!("the loss of {}", any(drives, "drive", "drives")),
+        Survival::Losses { drives, hosts: 0 } => {
+            format!("the loss of {}", any(drives, "data drive", "data drives"))
+        }
         Survival::Losses { drives, hosts } => {
-            format!("the loss of {}, or of {}", any(drives, "drive", "drives"), any(hosts, "host", "hosts"))
+            format!(
+                "the loss of {}, or of {}",
+                any(drives, "data drive", "data drives"),
+                any(hosts, "host", "hosts")
+            )
         }
         Survival::InBucket => "the loss of all drives, because it is stored in a cloud bucket".to_owned(),
         Survival::InMetadata => {
