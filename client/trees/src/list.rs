@@ -132,7 +132,9 @@ impl TreeLister {
     async fn path(self: &Arc<Self>, path: &ClusterPath) -> Result {
         let found = self.view.lookup(path.as_bytes()).await;
         let is_gone = found.as_ref().is_err_and(ClientError::is_not_found);
-        if self.options.dead && self.options.recursive && is_gone {
+        let is_parent_gone =
+            async || self.view.directory(path.parent()).await.is_err_and(|error| error.is_not_found());
+        if self.options.dead && is_gone && (self.options.recursive || is_parent_gone().await) {
             // The path may be a deleted file instead.
             if let Ok(deleted) =
                 DirectoryWithDeletions::at(self.view.client(), self.census().await?, path).await

@@ -34,6 +34,7 @@ fn deleted_names_are_found_and_restored_inside_deleted_directories() {
     assert_eq!(found(&ctl, "--deleted /t/gone --max-depth 1"), "/t/gone/a.jpg /t/gone/deep");
     assert!(ctl.ok("find --deleted --json --name c.txt").json()[0]["died_at_ns"].is_u64());
     ctl.refused("find --deleted /never", &["no such file"]);
+    assert_eq!(ctl.ok("ls --deleted /t/gone/deep").text(), "b.jpg\nc.txt\n");
     let below = "/t/gone:\na.jpg\ndeep\n\n/t/gone/deep:\nb.jpg\nc.txt\n";
     assert_eq!(ctl.ok("ls -R --deleted /t/gone").text(), below);
     assert_eq!(
