@@ -99,7 +99,7 @@ pub(crate) async fn guard(
     response
 }
 
-/// Adds those of `headers` that the response does not have yet.
+/// Adds each header, unless the response has it already.
 pub(crate) fn add_headers(response: &mut Response, headers: &[(&'static str, &'static str)]) {
     for &(name, value) in headers {
         response

@@ -10,6 +10,7 @@ mod file;
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use axum::http::{HeaderMap, header};
@@ -54,9 +55,9 @@ pub(crate) struct Sessions {
     cookie: String,
     key: [u8; 32],
     links: Mutex<Tokens>,
-    sessions: Mutex<Tokens>,
+    sessions: Arc<Mutex<Tokens>>,
     /// The lock orders the writes, so that an older list never replaces a newer one.
-    file: tokio::sync::Mutex<SavedSessions>,
+    file: Arc<tokio::sync::Mutex<SavedSessions>>,
 }
 
 #[derive(Debug)]
@@ -128,14 +129,17 @@ impl TokenEntry {
     }
 }
 
-/// Returns whether a pass is that of the local user or of the cluster secret, which the registry does not list.
+/// Returns whether a pass stands for the local user or the cluster secret, which the registry does not list.
 fn has_no_user(pass: &Pass) -> bool {
     pass.id == 0 && pass.number == 0
 }
 
 /// Returns whether the holder of `viewer` may list and revoke the sessions that stand for `pass`.
 fn may_manage(viewer: &Pass, pass: &Pass) -> bool {
-    viewer.role >= Role::Admin || (viewer.name == pass.name && viewer.id == pass.id)
+    let is_own = viewer.name == pass.name && viewer.id == pass.id;
+    // A link with a lower role may have been given to somebody else.
+    let is_stronger = viewer.is_lowered && (!pass.is_lowered || pass.highest_role() > viewer.highest_role());
+    viewer.role >= Role::Admin || is_own && !is_stronger
 }
 
 fn id_of(hash: &[u8; 32]) -> String {
@@ -157,8 +161,8 @@ impl Sessions {
             cookie: format!("__Host-eggs-{}", id_of(name.as_bytes())),
             key,
             links: Mutex::default(),
-            sessions: Mutex::new(Tokens(file.read().into_iter().filter_map(restore).collect())),
-            file: tokio::sync::Mutex::new(SavedSessions { file, saved_at: SystemTime::now() }),
+            sessions: Arc::new(Mutex::new(Tokens(file.read().into_iter().filter_map(restore).collect()))),
+            file: Arc::new(tokio::sync::Mutex::new(SavedSessions { file, saved_at: SystemTime::now() })),
         }
     }
 
@@ -167,15 +171,22 @@ impl Sessions {
     /// # Errors
     /// Fails if sessions that have ended may come back after a restart.
     pub async fn save(&self) -> Result<()> {
-        let mut saved = self.file.lock().await;
-        saved.saved_at = SystemTime::now();
-        let store = |(hash, held): (&[u8; 32], &TokenEntry)| StoredSession {
-            token_hash: HEXLOWER.encode(hash),
-            pass: held.pass.sign(&self.key),
-            facts: held.facts.clone(),
-        };
-        let stored = self.sessions.lock().0.iter().map(store).collect();
-        saved.file.replace(stored).await.map_err(|error| {
+        let key = self.key;
+        let sessions = Arc::clone(&self.sessions);
+        let file = Arc::clone(&self.file);
+        // The task finishes even if the request is cancelled.
+        let saving = tokio::task::spawn_blocking(move || {
+            let mut saved = file.blocking_lock();
+            saved.saved_at = SystemTime::now();
+            let store = |(hash, held): (&[u8; 32], &TokenEntry)| StoredSession {
+                token_hash: HEXLOWER.encode(hash),
+                pass: held.pass.sign(&key),
+                facts: held.facts.clone(),
+            };
+            let stored: Vec<_> = sessions.lock().0.iter().map(store).collect();
+            saved.file.replace(&stored)
+        });
+        saving.await.unwrap_or_else(|failed| Err(failed.into())).map_err(|error| {
             ApiErrorCode::Unavailable
                 .with(format_args!("cannot record the change of sessions on disk: {error}"))
         })

@@ -10,7 +10,7 @@ use super::SessionFacts;
 
 const NAME: &str = "dashboard-sessions.json";
 
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub(super) struct SessionFile {
     directory: PathBuf,
 }
@@ -44,16 +44,12 @@ impl SessionFile {
 
     /// Replaces the stored sessions durably. If they cannot be written, for example to a full disk, this removes
     /// the file instead, so that a revoked session cannot come back.
-    pub async fn replace(&self, sessions: Vec<StoredSession>) -> io::Result<()> {
-        let file = self.clone();
-        let replace = move || {
-            if let Err(error) = file.write(&sessions) {
-                tracing::warn!(%error, "cannot store the sessions; browsers must log in again after a restart");
-                file.remove()?;
-            }
-            File::open(&file.directory)?.sync_all()
-        };
-        tokio::task::spawn_blocking(replace).await?
+    pub fn replace(&self, sessions: &[StoredSession]) -> io::Result<()> {
+        if let Err(error) = self.write(sessions) {
+            tracing::warn!(%error, "cannot store the sessions; browsers must log in again after a restart");
+            self.remove()?;
+        }
+        File::open(&self.directory)?.sync_all()
     }
 
     fn write(&self, sessions: &[StoredSession]) -> io::Result<()> {

@@ -77,6 +77,8 @@ fn sessions_survive_a_restart_until_they_are_revoked() {
         |cookie: String| at(&up).with(&cookie).get("/sessions").ok()["sessions"].as_array().unwrap().clone();
     assert_eq!([&kept, &removed, &local].map(|answer| sessions(answer.cookie()).len()), [3, 1, 5]);
 
+    assert_eq!(sessions(log_in(&link(&ann, "--role reader").1, true).cookie()).len(), 1);
+
     // A phone's session ends with the session that has made its code.
     let short = log_in(&link(&ann, "").1, false);
     let code = at(&up).with(&short.cookie()).post("/sessions/phone", json!({ "address": "eggs:5000" })).ok();
