@@ -15,6 +15,7 @@ import { Await, Since } from "../ui/states";
 import { type Column, Table } from "../ui/table";
 import { moment, SECOND } from "../words";
 
+const LOOPBACK = /^(localhost|127\.[\d.]+|\[::1\])$/;
 const REFRESH_MS = 10 * SECOND;
 
 type Link = Reply<"/shares">["links"][number];
@@ -27,6 +28,12 @@ export function ShareDialog({ path, at, onClose }: { path: string; at?: Instant;
       <Dialog title={title} onClose={onClose}>
         <p>The link is shown only once. It works until {moment(toMs(made.expires_at))}, unless you revoke it under Access.</p>
         <Command line={location.origin + made.url} />
+        {LOOPBACK.test(location.hostname) && (
+          <p class="notice warn">
+            This address works only on this machine. For other people, the cluster must listen on an address that they can reach, and the
+            link must name that address.
+          </p>
+        )}
         {made.password && (
           <>
             <p>Send the password separately. Any user name works with it.</p>

@@ -31,7 +31,7 @@ export function Shown({ path, entries, hasMore, here }: Props) {
   return (
     <Viewer all={all} index={index} hasMore={hasMore} onShow={({ id }) => show(id)} onClose={() => show()}>
       <a href={here({ show: undefined, open: path })} aria-label="Versions and sharing" title="Versions and sharing">
-        <Icon name="clock" />
+        <Icon name="more" />
       </a>
     </Viewer>
   );

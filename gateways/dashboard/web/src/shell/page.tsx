@@ -69,7 +69,8 @@ function Tab({ children }: { children: ComponentChildren }) {
 
 function Who({ session, onLogOut }: { session: Session; onLogOut: () => void }) {
   const [theme, toggle] = useTheme();
-  const [isLoggingIn, setLoggingIn] = useState(false);
+  // The link to https continues a login that has begun over http.
+  const [isLoggingIn, setLoggingIn] = useState(location.search === "?login" && session.login === "local");
   const logOut = () =>
     send("delete", "/session")
       .then(forgetThumbnails)
