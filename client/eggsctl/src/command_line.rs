@@ -1,4 +1,4 @@
-//! The top-level command line, with the list of all commands. Only `main` imports this module.
+//! The top-level command line, with the list of all commands. Only `main` and `absolute_paths` import this module.
 
 mod guesses;
 mod short_help;
@@ -13,7 +13,8 @@ use crate::commands;
 use crate::context::CommandContext;
 use crate::failure::Outcome;
 use crate::global::Global;
-use crate::moment;
+use crate::output::complain;
+use crate::{moment, terminal};
 
 /// EggsFS: a filesystem spread over many disks.
 ///
@@ -42,7 +43,7 @@ pub struct EggsctlCli {
 /// command.
 pub fn parse(arguments: &mut Vec<OsString>) -> Result<EggsctlCli, (&'static str, ConfigError)> {
     let cli = short_help::try_parse(arguments).or_else(|error| guesses::retry(arguments, error));
-    let cli = cli.unwrap_or_else(|error| error.exit());
+    let cli = cli.unwrap_or_else(|error| exit_with(&error));
     // A background process gets its arguments from the process that the user has started.
     let is_typed = match &cli.command {
         Command::Mount(mount) => mount.is_typed(),
@@ -76,6 +77,17 @@ pub fn parse(arguments: &mut Vec<OsString>) -> Result<EggsctlCli, (&'static str,
         up.note_defaults(given);
     }
     Ok(cli)
+}
+
+/// Prints help or a usage error, and exits. Unlike clap, this wraps the long lines of an error.
+fn exit_with(error: &clap::Error) -> ! {
+    let text = error.to_string();
+    let wrapped = terminal::wrap(&text, terminal::width(std::io::stderr()), 7);
+    if !error.use_stderr() || wrapped == text {
+        error.exit();
+    }
+    complain(wrapped.trim_end());
+    std::process::exit(error.exit_code())
 }
 
 macro_rules! commands {
@@ -215,11 +227,9 @@ commands! {
     }
 }
 
-/// The commands that only read the files that they are given.
-const READING: [&str; 16] = [
-    "ls", "tree", "find", "stat", "cat", "get", "readlink", "checksum", "log", "diff", "watch", "du",
-    "verify", "why", "share", "grants",
-];
+/// The commands that only describe the files that they are given.
+const DESCRIBING: [&str; 12] =
+    ["ls", "tree", "find", "stat", "readlink", "log", "diff", "watch", "du", "verify", "why", "grants"];
 /// The commands that take paths, apart from those for files, history and space.
 const WITH_PATHS: [&str; 10] =
     ["cache", "s3", "export", "lock", "key", "grant", "revoke", "grants", "share", "verify"];
@@ -239,9 +249,20 @@ impl Command {
             || self.is_under(&["Cluster"])
     }
 
-    /// Returns whether the command changes no file that exists.
-    pub fn keeps_files(&self) -> bool {
-        READING.contains(&self.name()) || matches!(self, Command::Undelete(_))
+    /// Returns whether the command may take paths in a read-only mount, which can show an earlier time. Such a
+    /// command neither changes a file that exists nor hands out its current contents.
+    pub fn takes_read_only_mounts(&self) -> bool {
+        DESCRIBING.contains(&self.name())
+            || matches!(self, Command::Undelete(undelete) if !undelete.replaces())
+    }
+
+    /// Returns whether the command, as typed, could create a name in the cluster before it took local paths.
+    pub fn may_create(&self) -> bool {
+        match self {
+            Command::Cp(cp) => !cp.has_relative_operand(),
+            Command::Cat(_) | Command::Get(_) | Command::Checksum(_) | Command::Share(_) => false,
+            _ => !DESCRIBING.contains(&self.name()),
+        }
     }
 
     /// Returns whether the command's operands can be absolute paths in mounts.

@@ -41,8 +41,7 @@ pub struct CommandContext {
     pub command_line: fn() -> clap::Command,
     /// Whether the command waits for a cluster on this machine that has not been started yet.
     pub waits_for_start: bool,
-    /// Whether the command changes no file that exists, so that it may take paths in a read-only mount.
-    pub keeps_files: bool,
+    pub takes_read_only_mounts: bool,
     client: OnceLock<Client>,
     cache: OnceLock<Cache>,
     peers: OnceLock<Option<PeerSettings>>,
@@ -59,7 +58,7 @@ impl CommandContext {
             global,
             command_line,
             waits_for_start: false,
-            keeps_files: false,
+            takes_read_only_mounts: false,
             client,
             cache,
             peers,
@@ -188,7 +187,9 @@ impl CommandContext {
     /// cluster has.
     async fn connect_for_operands(&self) -> Outcome<Client> {
         let client = self.connect_as_user().await?;
-        for operand in in_mount::used() {
+        let mut operands = in_mount::used();
+        operands.dedup_by(|one, other| one.directory().1 == other.directory().1);
+        for operand in operands {
             self.check_mount(&operand, &client).await?;
         }
         Ok(client)
@@ -203,9 +204,14 @@ impl CommandContext {
                 addresses.join(",")
             ));
         }
-        if operand.is_read_only && !self.keeps_files {
+        if !operand.links_agree(client).await {
             return refused(format!(
-                "this mount is read-only; to change the file anyway, name it as eggs:{path}"
+                "a symbolic link on the way leads elsewhere in the cluster than on this host; if you mean the cluster's file, name it as eggs:{path}"
+            ));
+        }
+        if operand.is_read_only && !self.takes_read_only_mounts {
+            return refused(format!(
+                "this mount is read-only, and may show an earlier time; name the file as eggs:{path}, with --at if needed"
             ));
         }
         if operand.is_read_only {

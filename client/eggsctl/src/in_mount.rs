@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 
 use eggs_client::Client;
 use eggs_mount::{Mounted, split_source};
-use eggs_proto::Time;
 use eggs_proto::pb::StoreKind;
+use eggs_proto::{InodeId, Time};
 use eggs_trees::ClusterPath;
 use eggs_trees::path::IN_CLUSTER;
 use parking_lot::Mutex;
@@ -21,12 +21,19 @@ const HISTORY: [&str; 3] = [".eggs/at", ".eggs/snapshots", ".eggs/dead"];
 
 /// The absolute operands that are read as local paths.
 static LOCAL_OPERANDS: Mutex<Vec<OsString>> = Mutex::new(Vec::new());
-/// One operand for each mount in which an operand was resolved.
+/// The operands that were resolved in mounts.
 static USED: Mutex<Vec<InMount>> = Mutex::new(Vec::new());
 
-/// Returns one operand for each mount in which an operand was resolved.
+/// Returns the operands that were resolved in mounts.
 pub fn used() -> Vec<InMount> {
     USED.lock().clone()
+}
+
+/// Fails for an operand that was typed as `.` or `..`. Like `rm` and `mv`, commands refuse to remove those, because
+/// the pattern `.*` matches them in some shells.
+pub fn check_removable(path: &ClusterPath) -> Result<(), &'static str> {
+    let is_dots = USED.lock().iter().any(|used| used.is_dots && used.path.as_bytes() == path.as_bytes());
+    if is_dots { Err("'.' and '..' cannot be removed or moved") } else { Ok(()) }
 }
 
 /// Makes [`InMount::of_operand`] read this absolute operand as a local path.
@@ -48,6 +55,9 @@ pub fn absolute_operands(arguments: &[OsString]) -> Vec<(&OsStr, InMount)> {
 #[derive(Debug, Clone)]
 pub struct InMount {
     pub path: ClusterPath,
+    local: PathBuf,
+    /// The operand was `.` or `..`, or has ended in one of them.
+    is_dots: bool,
     pub mountpoint: PathBuf,
     /// The cluster addresses that the mount was started with.
     pub addresses: Vec<String>,
@@ -78,10 +88,7 @@ impl InMount {
         if self.is_history {
             return Err(self.advice());
         }
-        let mut used = USED.lock();
-        if used.iter().all(|other| other.mountpoint != self.mountpoint) {
-            used.push(self.clone());
-        }
+        USED.lock().push(self.clone());
         Ok(self.path)
     }
 
@@ -96,8 +103,9 @@ impl InMount {
     /// Resolves a local path, which may be relative to the working directory.
     pub fn find_local(typed: &OsStr) -> Option<InMount> {
         let mut found = InMount::at(&joined(std::env::current_dir().ok()?, Path::new(typed)))?;
-        let last = typed.as_bytes().rsplit(|&byte| byte == b'/').next();
-        if matches!(last, Some(b"" | b"." | b"..")) {
+        let last = typed.as_bytes().rsplit(|&byte| byte == b'/').find(|name| !name.is_empty());
+        found.is_dots = matches!(last, Some(b"." | b".."));
+        if found.is_dots || typed.as_bytes().ends_with(b"/") {
             found.path = as_directory(&found.path);
         }
         Some(found)
@@ -114,6 +122,8 @@ impl InMount {
         let addresses = String::from_utf8_lossy(addresses.unwrap_or_default());
         Some(InMount {
             path: ClusterPath::typed(path.as_os_str()).ok()?,
+            local: local.to_owned(),
+            is_dots: false,
             mountpoint: mountpoint.to_owned(),
             addresses: addresses.split(',').map(str::to_owned).collect(),
             is_read_only: false,
@@ -137,11 +147,32 @@ impl InMount {
             .any(|store| store.kind() == StoreKind::StoreShuckle && self.addresses.contains(&store.address))
     }
 
-    /// Returns whether the cluster has or had a directory at the mountpoint's own path, so that an absolute path in
-    /// the mount can be a path in the cluster too.
-    pub async fn is_ambiguous(&self, client: &Client) -> eggs_client::Result<bool> {
-        let Ok(mountpoint) = ClusterPath::typed(self.mountpoint.as_os_str()) else { return Ok(true) };
-        has_or_had(client, &mountpoint).await
+    /// Returns the directory through which the operand leads, as a path in the cluster and as a local path.
+    pub fn directory(&self) -> (ClusterPath, &Path) {
+        match self.local.parent() {
+            Some(above) if !self.path.means_directory() && self.local != self.mountpoint => {
+                (self.path.parent(), above)
+            }
+            _ => (self.path.clone(), &self.local),
+        }
+    }
+
+    /// Returns whether the symbolic links on the way to the operand lead to the same directory in the cluster as on
+    /// this host. An absolute link, or one that leaves the mount, may not.
+    pub async fn links_agree(&self, client: &Client) -> bool {
+        let (directory, local) = self.directory();
+        // The directory may be a deleted one, but then its nearest existing ancestor decides.
+        let locals = local.ancestors().take_while(|local| local.starts_with(&self.mountpoint));
+        let directories = std::iter::successors(Some(directory), |below| Some(below.parent()));
+        for (directory, local) in directories.zip(locals) {
+            let Ok(real) = client.at(Time::ZERO).real_path(directory.as_bytes()).await else { continue };
+            // Only this case reads from the mount.
+            let here =
+                || InMount::at(&local.canonicalize().ok()?).filter(|here| here.mountpoint == self.mountpoint);
+            return real[..] == *directory.as_bytes()
+                || here().is_some_and(|here| real[..] == *here.path.as_bytes());
+        }
+        true
     }
 
     pub fn advice(&self) -> String {
@@ -156,23 +187,40 @@ impl InMount {
     }
 }
 
-/// Returns whether `path` exists in the cluster, or whether its first missing name was deleted or moved away.
-pub async fn has_or_had(client: &Client, path: &ClusterPath) -> eggs_client::Result<bool> {
+/// Returns the inode at `path` in the cluster. If there is none, returns an inode that the first missing name has had,
+/// a directory if possible.
+pub async fn current_or_former(client: &Client, path: &ClusterPath) -> eggs_client::Result<Option<InodeId>> {
     let mut prefix = ClusterPath::root();
+    let mut inode = InodeId::ROOT;
     for name in path.components() {
         prefix = prefix.join(name);
-        match client.resolve(&prefix).await {
-            Ok(_) => continue,
+        inode = match client.resolve(&prefix).await {
+            Ok(inode) => inode,
             Err(error) if error.refusal().is_none() => return Err(error),
-            Err(_) => {}
-        }
-        let former = async { client.list_deaths(&prefix, Time::ZERO).await?.next().await };
-        return match former.await {
-            Err(error) if error.refusal().is_some() => Ok(false),
-            former => Ok(former?.is_some()),
+            Err(_) => {
+                return former(client, &prefix)
+                    .await
+                    .or_else(|error| error.refusal().map(|_| None).ok_or(error));
+            }
         };
     }
-    Ok(true)
+    Ok(Some(inode))
+}
+
+async fn former(client: &Client, path: &ClusterPath) -> eggs_client::Result<Option<InodeId>> {
+    let mut deaths = client.list_deaths(path, Time::ZERO).await?;
+    let mut found = None;
+    while found.is_none_or(InodeId::is_file)
+        && let Some(death) = deaths.next().await?
+    {
+        found = Some(death.target);
+    }
+    Ok(found)
+}
+
+/// Returns `path` as if it had been typed without a slash at its end.
+pub fn as_name(path: &ClusterPath) -> ClusterPath {
+    path.name().map_or_else(|| path.clone(), |name| path.parent().join(name))
 }
 
 /// Returns `path` as if it had been typed with a slash at its end.

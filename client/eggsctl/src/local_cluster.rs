@@ -60,7 +60,7 @@ fn may_listen(program: &str, command_line: &str, ports: &[String]) -> bool {
     if program == "eggsctl" && !arguments().any(|argument| argument == "up" || argument == "chaos") {
         return false;
     }
-    // Without this option, the address comes from a file or the environment.
+    // A process that lacks `--listen` may take its address from a file or the environment.
     !arguments().any(|argument| argument.starts_with("--listen"))
         || arguments().any(|argument| ports.iter().any(|port| argument.ends_with(port)))
 }

@@ -6,6 +6,7 @@
 //! `stderr`, `interrupt` (Ctrl-C), and `locked_command` (running a program under a lock). `mount_helper`
 //! handles invocation under the names that mount(8) and umount(8) call.
 
+mod absolute_paths;
 mod args;
 mod build;
 mod cache;
@@ -41,17 +42,15 @@ mod stderr;
 mod tables;
 mod terminal;
 
-use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::{CommandFactory as _, Parser as _};
+use clap::CommandFactory as _;
 
 use crate::command_line::{Command, EggsctlCli};
 use crate::context::CommandContext;
-use crate::failure::{CommandFailure, DONE, Outcome};
+use crate::failure::{CommandFailure, DONE};
 
 #[cfg(test)]
 eggs_testkit::isolate_process!();
@@ -95,7 +94,7 @@ fn main() -> ExitCode {
     };
     let mut context = CommandContext::new(name, global, EggsctlCli::command);
     context.waits_for_start = command.waits_for_start();
-    context.keeps_files = command.keeps_files();
+    context.takes_read_only_mounts = command.takes_read_only_mounts();
     let code = runtime.block_on(run(command, &arguments, &context));
     // A task that reads standard input may never finish, so do not wait for it. All other tasks have
     // finished.
@@ -110,7 +109,7 @@ async fn run(command: Command, arguments: &[OsString], context: &CommandContext)
     } else {
         let interrupted = interrupt::interrupted();
         tokio::select! {
-            outcome = async { with_mount_paths(command, arguments, context).await?.run(context).await } => outcome,
+            outcome = async { absolute_paths::resolve(command, arguments, context).await?.run(context).await } => outcome,
             signal = interrupted => {
                 output::take_bar();
                 context.give_up(CLEANUP_TIMEOUT).await;
@@ -129,50 +128,6 @@ async fn run(command: Command, arguments: &[OsString], context: &CommandContext)
     context.explain_refusal();
     context.close(CLOSE_TIMEOUT).await;
     code
-}
-
-/// Decides which absolute operands are paths in mounts, and parses the command again if there are any. Such an
-/// operand stays a path in the cluster wherever the command could succeed with that meaning (ADR 0097).
-async fn with_mount_paths(
-    command: Command,
-    arguments: &[OsString],
-    context: &CommandContext,
-) -> Outcome<Command> {
-    let operands =
-        if command.takes_paths() { in_mount::absolute_operands(&arguments[1..]) } else { Vec::new() };
-    if operands.is_empty() {
-        return Ok(command);
-    }
-    let client = context.connect_as_user().await?;
-    let mut are_local = BTreeMap::new();
-    for (typed, found) in operands {
-        if !are_local.contains_key(&found.mountpoint) {
-            let is_local = found.is_of_cluster(&client).await && !found.is_ambiguous(&client).await?;
-            are_local.insert(found.mountpoint.clone(), is_local);
-        }
-        if !are_local[&found.mountpoint] {
-            continue;
-        }
-        let could_be_created = Path::new(typed) == found.mountpoint
-            && !command.keeps_files()
-            && !typed.as_encoded_bytes().ends_with(b"/")
-            && client
-                .resolve(
-                    found.mountpoint.parent().unwrap_or(&found.mountpoint).as_os_str().as_encoded_bytes(),
-                )
-                .await
-                .is_ok();
-        if !could_be_created && !command.accepts_missing_parent() {
-            in_mount::read_as_local(typed);
-        } else if context.out.is_terminal() {
-            context.out.remark(format_args!(
-                "note: {} is read as a path in the cluster; {}",
-                typed.display(),
-                found.advice()
-            ));
-        }
-    }
-    Ok(EggsctlCli::parse_from(arguments).command)
 }
 
 /// Prints a failure, and returns its exit code.

@@ -8,7 +8,7 @@ use unicode_width::UnicodeWidthStr as _;
 /// The number of blanks between two columns.
 const GAP: usize = 2;
 
-/// Returns the width of a terminal, or `None` if `stream` is no terminal or its width is unknown.
+/// Returns the width of a terminal, or `None` if `stream` is not a terminal or its width is unknown.
 pub fn width(stream: impl AsFd + IsTerminal) -> Option<usize> {
     if !stream.is_terminal() {
         return None;
@@ -75,7 +75,7 @@ impl Facts {
     }
 }
 
-/// Arranges names in as many columns as fit, to be read downwards like those of `ls`. Each name comes with its
+/// Arranges names in as many columns as fit, to be read downwards as in `ls`. Each name comes with its
 /// width, which does not include its colours. Returns the lines.
 pub fn columns(names: &[(String, usize)], width: usize) -> Vec<String> {
     let widths =

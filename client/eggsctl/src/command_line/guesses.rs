@@ -60,6 +60,18 @@ const COMMANDS: [(&[&str], &str); 24] = [
     ),
 ];
 
+/// For a command and a part of the name of its missing or invalid argument, the tip.
+const EXAMPLES: [(&str, &str, &str); 4] = [
+    (
+        "add",
+        "--role",
+        "a reader may read all files, a writer may change them, and an admin manages the cluster; the role none is for users who only get grants",
+    ),
+    ("put", "SRC", "the last path is the destination in the cluster: `eggsctl put notes.txt /`"),
+    ("get", "SRC", "the last path is the local destination: `eggsctl get /notes.txt .`"),
+    ("mv", "SRC", "mv moves within the cluster; `eggsctl cp notes.txt eggs:/` copies a local file into it"),
+];
+
 const ADDRESS_OPTIONS: [&str; 7] =
     ["--host", "--cluster", "--address", "--url", "--endpoint", "--endpoint-url", "-H"];
 /// Options that a command does not have, each with the option that does their job if the command has that one.
@@ -106,6 +118,13 @@ pub fn retry(arguments: &mut [OsString], mut error: clap::Error) -> Result<Eggsc
     let tip = match error.kind() {
         ErrorKind::InvalidSubcommand if command.get_name() == root.get_name() => command_tip(&error),
         ErrorKind::UnknownArgument => option_tip(command, arguments),
+        ErrorKind::MissingRequiredArgument | ErrorKind::TooFewValues | ErrorKind::ValueValidation => {
+            let argument = error.get(ContextKind::InvalidArg).map(ToString::to_string).unwrap_or_default();
+            let is_meant = |(name, part, _): &&(&str, &str, &str)| {
+                *name == command.get_name() && argument.contains(part)
+            };
+            EXAMPLES.iter().find(is_meant).map(|(.., tip)| *tip)
+        }
         _ => None,
     };
     if let Some(tip) = tip {
@@ -171,6 +190,10 @@ mod tests {
             ("start", "`eggsctl up --detach`"),
             ("ls --host=a:1 /", "--shuckle HOST:PORT"),
             ("--cluster a:1 ls", "--shuckle HOST:PORT"),
+            ("get /a", "`eggsctl get /notes.txt .`"),
+            ("put a", "`eggsctl put notes.txt /`"),
+            ("mv a eggs:/", "copies a local file"),
+            ("user add ann", "a writer may change them"),
             ("purge --force /a", "--yes"),
             ("find / -name a -mtime -7", "--newer 7d"),
             ("mount /Photos eggs", "the local directory comes first"),

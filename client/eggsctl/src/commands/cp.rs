@@ -14,7 +14,7 @@ use crate::args::AtArg;
 use crate::context::CommandContext;
 use crate::destination::{claim_name, inside, into_directory};
 use crate::failure::{CommandFailure, Outcome};
-use crate::in_mount::as_directory;
+use crate::in_mount::{as_directory, as_name};
 use crate::printer::Printer;
 use crate::{copies, progress};
 
@@ -71,11 +71,22 @@ impl CpArgs {
         self.preserve |= self.archive;
         let operands: Vec<Operand> =
             self.paths.iter().map(|typed| Operand::parse(typed)).collect::<Outcome<_>>()?;
-        match CopyEnds::of(context, operands).await? {
+        match CopyEnds::of(context, operands, self.has_relative_operand()).await? {
             CopyEnds::Within(sources, destination) => self.copy(context, &sources, &destination).await,
             CopyEnds::Into(sources, destination) => self.put(context, sources, destination).await,
             CopyEnds::OutOf(sources, destination) => self.get(context, &sources, destination).await,
         }
+    }
+
+    pub fn has_relative_operand(&self) -> bool {
+        self.paths.iter().any(|typed| ClusterPath::typed(typed).is_err())
+    }
+
+    /// Returns whether the source's contents go to the destination, rather than the source itself. `put` and `get` do
+    /// that unless the destination ends with a slash.
+    fn copies_contents(&self) -> bool {
+        let is_dot = |source: &OsString| source == "." || source.as_bytes().ends_with(b"/.");
+        self.no_target_directory || matches!(&self.paths[..], [source, _] if is_dot(source))
     }
 
     fn options(&self) -> CopyOptions {
@@ -94,10 +105,13 @@ impl CpArgs {
         let trees = context.trees().await?;
         let into =
             into_directory(trees.client(), sources.len(), &destination, self.no_target_directory).await?;
-        // Unlike `cp`, `put` and `get` copy only a directory's contents, unless the destination ends with a slash.
-        // `cp` does that for a source that ends with `/.`.
-        let wants_contents = matches!(&sources[..], [only] if is_contents(only.as_os_str().as_bytes()));
-        let destination = if into && !wants_contents { as_directory(&destination) } else { destination };
+        let destination = if self.copies_contents() {
+            as_name(&destination)
+        } else if into {
+            as_directory(&destination)
+        } else {
+            destination
+        };
         let (progress, _shown) = progress::start();
         let inputs = sources.iter().map(Into::into).collect();
         let result = trees.progress(&progress).put(inputs, &destination, &self.options()).await;
@@ -112,7 +126,9 @@ impl CpArgs {
     ) -> Outcome {
         let view = self.at.view(context, sources).await?;
         let sources = glob::expand(&view, sources).await?;
-        if destination.is_dir() && !self.no_target_directory {
+        if self.copies_contents() {
+            destination = destination.components().collect();
+        } else if destination.is_dir() {
             destination.as_mut_os_string().push("/");
         }
         let (progress, _shown) = progress::start();
@@ -129,8 +145,9 @@ impl CpArgs {
     ) -> Outcome {
         let view = self.at.view(context, sources).await?;
         let sources = glob::expand(&view, sources).await?;
-        let into =
-            into_directory(view.client(), sources.len(), destination, self.no_target_directory).await?;
+        // With absolute paths alone, `/.` has always meant the directory itself.
+        let exactly = self.no_target_directory || self.has_relative_operand() && self.copies_contents();
+        let into = into_directory(view.client(), sources.len(), destination, exactly).await?;
         let options =
             self.options().preserve(self.preserve).no_share(self.reflink == "never").at(view.time());
         // A second run would find the directory that this run creates, and copy into it.
@@ -154,8 +171,4 @@ impl CpArgs {
         }
         if self.recursive && all.files > 0 { copies::print_summary(&context.out, &all) } else { Ok(()) }
     }
-}
-
-fn is_contents(source: &[u8]) -> bool {
-    source == b"." || source.ends_with(b"/.")
 }

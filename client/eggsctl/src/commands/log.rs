@@ -106,6 +106,7 @@ impl LogArgs {
     ) -> Outcome {
         let mut history = trees.history(path, at).await?;
         let zone = TimeZone::system();
+        let mut has_replaced = false;
         for _ in 0..self.number.unwrap_or(u64::MAX) {
             let Some(Revision { version, earlier, can_undelete, object, .. }) = history.next().await? else {
                 break;
@@ -119,6 +120,7 @@ impl LogArgs {
                 earlier: earlier.clone(),
                 object,
             };
+            has_replaced |= matches!(row.version.went, Some(Went::Replaced));
             if self.json.json {
                 out.json_row(&json(path, row))?;
             } else {
@@ -130,22 +132,25 @@ impl LogArgs {
                 return Err(error.into());
             }
         }
+        if has_replaced && out.is_terminal() && !self.json.json {
+            let path = quoted(path.as_bytes());
+            out.sentence(format_args!("To go back to an old version: `eggsctl cp --at TIME {path} {path}`"))?;
+        }
         Ok(())
     }
 
     fn print(&self, row: &VersionRow, zone: &TimeZone, out: &Out) -> Outcome {
         let size = match &row.version.metadata {
             Some(found) if found.is_directory() => "-".to_owned(),
-            Some(found) if self.human.human => size(found.size),
+            Some(found) if self.human.human || out.is_terminal() => size(found.size),
             Some(found) => found.size.to_string(),
             None => "?".to_owned(),
         };
         let created_at = times::local(row.version.created_at, zone);
-        out.line(format_args!(
-            "{created_at} {size:>12}  {}{}",
-            words(row, zone),
-            object_words(&row.object, zone)
-        ))?;
+        let current = if out.is_terminal() && row.version.died_at.is_none() { " (current)" } else { "" };
+        let start = format!("{created_at} {size:>12}  ");
+        let object = object_words(&row.object, zone);
+        out.prose(start.len(), format_args!("{start}{}{object}{current}", words(row, zone)))?;
         row.command.as_ref().map_or(Ok(()), |command| out.line(format_args!("    {command}")))
     }
 }

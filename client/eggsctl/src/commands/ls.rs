@@ -218,7 +218,7 @@ struct Lines {
     form: ListingFormat,
     human: bool,
     zone: TimeZone,
-    /// Without names, owners are printed as ids.
+    /// `None` prints owners as ids.
     owners: Option<OwnerNames>,
     classify: bool,
     is_first: bool,

@@ -8,6 +8,7 @@ use crate::context::{CommandContext, failure};
 use crate::destination::{claim_name, inside, into_directory, split};
 use crate::exposure;
 use crate::failure::{CommandFailure, Outcome};
+use crate::in_mount::check_removable;
 use eggs_trees::{About, ClusterPath, SourceNames, Trees, glob};
 
 /// Move or rename files, links and directories
@@ -103,6 +104,7 @@ async fn move_one(
     into: bool,
     replace: Replace,
 ) -> Outcome<ClusterPath> {
+    check_removable(source).map_err(|why| CommandFailure::refused(source, why))?;
     let to = if into { inside(source, destination)? } else { destination.clone() };
     if source == &to || is_link_to(client, source, &to).await {
         return Err(CommandFailure::refused(source, "source and destination are the same file"));

@@ -117,6 +117,11 @@ impl RestoreArgs {
         !self.yes && !self.json.json && std::io::stdin().is_terminal()
     }
 
+    /// Returns whether a path was probably meant as a file in the cluster.
+    fn is_no_disk(&self, path: &Path) -> bool {
+        self.data.is_none() && InMount::find_local(path.as_os_str()).is_some() || !path.is_dir()
+    }
+
     fn request(&self) -> Outcome<eggs_backup::RestoreOptions> {
         let mut disks = Vec::new();
         let mut addresses = Vec::new();
@@ -127,7 +132,7 @@ impl RestoreArgs {
             }
         }
         if let Some(first) =
-            disks.first().filter(|_| addresses.is_empty() && disks.iter().all(|path| is_no_disk(path)))
+            disks.first().filter(|_| addresses.is_empty() && disks.iter().all(|path| self.is_no_disk(path)))
         {
             let path = quoted(first.as_os_str().as_encoded_bytes());
             let reason = format!(
@@ -180,11 +185,6 @@ async fn ask_for_line(context: &CommandContext, lines: &[BackupLine]) -> Outcome
 }
 
 /// Parses a `DISK` argument for clap. A bucket may also be written in the syntax of `up --disk`.
-/// Returns whether a path was probably meant as a file in the cluster.
-fn is_no_disk(path: &Path) -> bool {
-    InMount::find_local(path.as_os_str()).is_some() || !path.is_dir()
-}
-
 fn place(typed: OsString) -> Result<RestoreSourceArg, String> {
     if !Address::is_meant(typed.as_encoded_bytes()) {
         return Ok(RestoreSourceArg::Disk(typed.into()));

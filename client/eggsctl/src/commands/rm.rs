@@ -7,6 +7,7 @@ use eggs_trees::{ClusterPath, RemoveOptions, Thoroughness, Trees, glob};
 
 use crate::context::CommandContext;
 use crate::failure::{CommandFailure, Outcome};
+use crate::in_mount::check_removable;
 use crate::prompt;
 
 /// Remove files, links and (with -r) directories
@@ -84,6 +85,7 @@ impl RmArgs {
     }
 
     async fn remove(&self, trees: &Trees, path: &ClusterPath) -> Outcome {
+        check_removable(path).map_err(|why| CommandFailure::refused(path, why))?;
         if self.unfinished && !path.is_root() {
             return self.remove_unfinished(trees, path).await;
         }

@@ -187,6 +187,10 @@ fn lifetime(text: &str) -> Result<Duration, String> {
 
 impl SnapshotCreate {
     async fn run(self, context: &CommandContext) -> Outcome {
+        if self.name.starts_with('/') && self.path.is_root() {
+            let command = format!("eggsctl snapshot create NAME {}", eggs_trees::path::quoted(&self.name));
+            return Err(CommandFailure::refused(&self.name, format!("a snapshot needs a name: `{command}`")));
+        }
         if self.locked && !self.yes {
             moment::check_unconfirmed_lock(self.lasts)?;
         }

@@ -12,13 +12,13 @@ use std::time::Duration;
 use clap::Args;
 use eggs_client::{Client, Login, View};
 use eggs_cloud::{Address, Bucket};
-use eggs_trees::{Event, Location, SyncOptions, SyncPattern, Synced, glob, sizes, times};
+use eggs_trees::{ClusterPath, Event, Location, SyncOptions, SyncPattern, Synced, glob, sizes, times};
 use serde::Serialize;
 
 use crate::args::{AtArg, JsonFlag};
 use crate::context::CommandContext;
 use crate::failure::{CommandFailure, Outcome};
-use crate::in_mount::InMount;
+use crate::in_mount::{InMount, as_name};
 use crate::output::{Out, count, size};
 use crate::{copies, progress};
 
@@ -178,17 +178,12 @@ impl SyncArgs {
     /// Parses the operands. If neither is marked as a path in the cluster, a path in a mount is read as one.
     fn locations(&self) -> Outcome<[Location; 2]> {
         let locations = [Location::typed(&self.source)?, Location::typed(&self.destination)?];
-        if locations.iter().any(|location| matches!(location, Location::Cluster(_))) {
+        // A pattern can begin with a local operand, and would no longer protect its files from --delete.
+        let has_protected = self.delete && !(self.exclude.is_empty() && self.exclude_from.is_empty());
+        if has_protected || locations.iter().any(|location| matches!(location, Location::Cluster(_))) {
             return Ok(locations);
         }
-        Ok(locations.map(|location| match &location {
-            Location::Local(path) if !Address::is_meant(path.as_os_str().as_bytes()) => {
-                InMount::find_local(path.as_os_str())
-                    .and_then(|found| found.take().ok())
-                    .map_or(location, Location::Cluster)
-            }
-            _ => location,
-        }))
+        Ok(locations.map(|location| in_cluster(&location).map_or(location, Location::Cluster)))
     }
 
     fn options(&self) -> Outcome<SyncOptions> {
@@ -321,6 +316,15 @@ async fn expand(source: Location, view: &View) -> Outcome<Location> {
 }
 
 /// Prints a line of a dry run.
+/// Returns the path in the cluster for a local path in a mount.
+fn in_cluster(location: &Location) -> Option<ClusterPath> {
+    let Location::Local(local) = location else { return None };
+    let typed = Some(local.as_os_str()).filter(|typed| !Address::is_meant(typed.as_bytes()))?;
+    let path = InMount::find_local(typed)?.take().ok()?;
+    // For a sync, only a typed slash means "into this directory", and `.` does not.
+    Some(if typed.as_bytes().ends_with(b"/") { path } else { as_name(&path) })
+}
+
 fn print_plan(out: &Out, event: Event<'_>) -> Outcome {
     let Event::WouldSync { change, path, is_directory } = event else { return Ok(()) };
     out.named_line(copies::change_mark(change), path, None, if is_directory { b"/" } else { b"" })

@@ -95,6 +95,10 @@ enum JsonContents {
 }
 
 impl UndeleteArgs {
+    pub fn replaces(&self) -> bool {
+        self.replace
+    }
+
     pub async fn run(self, context: &CommandContext) -> Outcome {
         let dry_run = self.dry_run;
         if self.paths.len() > 1 && (self.to.is_some() || self.inode.is_some()) {

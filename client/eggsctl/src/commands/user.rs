@@ -228,8 +228,11 @@ fn print_login(context: &CommandContext, login: &Login, name: &str, taker: &str)
     context.out.line(login.to_line())?;
     context.out.flush()?;
     if std::io::stdout().is_terminal() {
+        let dashboard = login.addresses.first().filter(|_| taker == "eggsctl login");
+        let dashboard =
+            dashboard.map(|address| format!(", or in a browser at https://{address}/")).unwrap_or_default();
         complain(&format!(
-            "This line is the login of {name}: send it as you would a password. Use it with `{taker}`."
+            "This line is the login of {name}: send it as you would a password. Use it with `{taker}`{dashboard}."
         ));
     }
     Ok(())

@@ -86,7 +86,8 @@ fn cp_copies_in_and_out_unless_the_command_is_valid_within_the_cluster() {
     fs::write(folder.path().join("tree/below/f"), "local").unwrap();
 
     ctl.ok("mkdir /d");
-    for copy in ["cp tree/below/f eggs:/f", "cp -r tree /d", "cp -a tree eggs:/new", "cp -r tree/. eggs:/d"] {
+    for copy in ["cp tree/below/f eggs:/f", "cp -r tree /d", "cp -a tree eggs:/new", "cp -r tree/. eggs:/d/"]
+    {
         ctl.ok(copy);
     }
     ctl.ok(&format!("cp {here}/tree/below/f eggs:/d"));
@@ -96,7 +97,8 @@ fn cp_copies_in_and_out_unless_the_command_is_valid_within_the_cluster() {
     for copy in ["cp eggs:/f .", "cp -r /new back", "cp -r /new renamed", &format!("cp eggs:/f {here}/out")] {
         ctl.ok(copy);
     }
-    for name in ["f", "back/new/below/f", "renamed/below/f", "out"] {
+    ctl.ok("cp -r eggs:/new/. back/");
+    for name in ["back/below/f", "f", "back/new/below/f", "renamed/below/f", "out"] {
         assert_eq!(local(name).as_deref(), Some("local"), "{name}");
     }
     drop(ctl.run(["cp", "f", "g"]).code(2));
@@ -107,6 +109,9 @@ fn cp_copies_in_and_out_unless_the_command_is_valid_within_the_cluster() {
     ctl.ok(&format!("cp {here}/f eggs:/g"));
     ctl.ok(&format!("cp eggs:/g {here}/h"));
     assert_eq!((ctl.ok(&format!("cat {here}/h")).text().as_str(), local("h")), ("cluster", None));
+    ctl.ok(&format!("rm -r {here}"));
+    ctl.refused(&format!("cp eggs:/g {here}/f"), &["no such file"]);
+    assert_eq!(local("f").as_deref(), Some("local"));
     up.stop();
 }
 

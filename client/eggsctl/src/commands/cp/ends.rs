@@ -13,7 +13,7 @@ use eggs_trees::{ClusterPath, glob};
 use crate::args::typed_path;
 use crate::context::CommandContext;
 use crate::failure::{CommandFailure, Outcome};
-use crate::in_mount::InMount;
+use crate::in_mount::{InMount, current_or_former};
 
 #[derive(Debug, Clone)]
 pub enum Operand {
@@ -61,7 +61,12 @@ pub enum CopyEnds {
 }
 
 impl CopyEnds {
-    pub async fn of(context: &CommandContext, operands: Vec<Operand>) -> Outcome<CopyEnds> {
+    /// `has_relative` says that an operand was typed as a relative path, which no earlier release has accepted.
+    pub async fn of(
+        context: &CommandContext,
+        operands: Vec<Operand>,
+        has_relative: bool,
+    ) -> Outcome<CopyEnds> {
         let (sources, destination) = crate::destination::split(&operands)?;
         let in_cluster: Option<Vec<_>> = sources.iter().map(Operand::in_cluster).collect();
         let local: Option<Vec<_>> = sources.iter().map(Operand::local).collect();
@@ -76,11 +81,13 @@ impl CopyEnds {
                 Ok(if is_local { CopyEnds::Into(local, to) } else { CopyEnds::Within(sources, to) })
             }
             (Some(sources), None, Operand::Either(to, local)) => {
-                from_cluster(context, sources, to, local).await
+                from_cluster(context, sources, (to, local), has_relative).await
             }
-            (Some(sources), _, Operand::Cluster(to) | Operand::Either(to, _)) => {
+            (Some(sources), _, Operand::Either(to, local)) => {
+                note_local_directory(context, &sources, &to, &local).await?;
                 Ok(CopyEnds::Within(sources, to))
             }
+            (Some(sources), _, Operand::Cluster(to)) => Ok(CopyEnds::Within(sources, to)),
             _ => Err(CommandFailure::Usage(
                 "the destination or all sources must be in the cluster; write such a path as eggs:/path"
                     .to_owned(),
@@ -93,30 +100,40 @@ impl CopyEnds {
 async fn from_cluster(
     context: &CommandContext,
     sources: Vec<ClusterPath>,
-    to: ClusterPath,
-    local: PathBuf,
+    (to, local): (ClusterPath, PathBuf),
+    has_relative: bool,
 ) -> Outcome<CopyEnds> {
-    let client = context.client().await?;
-    let is_into = to.means_directory() || sources.len() > 1;
+    let is_into = to.means_directory() || sources.len() > 1 || has_relative && local.is_dir();
     let directory = if is_into { to.clone() } else { to.parent() };
-    let is_missing =
-        async |path: &ClusterPath| client.resolve(path).await.is_err_and(|error| error.is_not_found());
-    if is_missing(&directory).await && Path::new(OsStr::from_bytes(directory.as_bytes())).is_dir() {
+    if Path::new(OsStr::from_bytes(directory.as_bytes())).is_dir()
+        && current_or_former(context.client().await?, &directory).await?.is_none()
+    {
         return Ok(CopyEnds::OutOf(sources, local));
     }
-    if context.out.is_terminal() && local.is_dir() && is_missing(&to).await {
-        let command = format!("eggsctl get {} {}", quoted(&sources[0]), quoted(&to));
+    note_local_directory(context, &sources, &to, &local).await?;
+    Ok(CopyEnds::Within(sources, to))
+}
+
+/// Points out that a copy gets a new name in the cluster, if that name is a local directory.
+async fn note_local_directory(
+    context: &CommandContext,
+    sources: &[ClusterPath],
+    to: &ClusterPath,
+    local: &Path,
+) -> Outcome {
+    if context.out.is_terminal() && local.is_dir() && context.client().await?.resolve(to).await.is_err() {
+        let command = format!("eggsctl get {} {}", quoted(&sources[0]), quoted(to));
         context.out.remark(format_args!(
             "note: {to} is read as a path in the cluster; `{command}` copies to the local one"
         ));
     }
-    Ok(CopyEnds::Within(sources, to))
+    Ok(())
 }
 
 /// Returns whether any of the paths exists in the cluster, or may be found in its history with `--at`.
 async fn has_or_had_any(client: &Client, paths: &[ClusterPath]) -> Outcome<bool> {
     for path in glob::expand(&client.at(Time::ZERO), paths).await? {
-        if crate::in_mount::has_or_had(client, &path).await? {
+        if current_or_former(client, &path).await?.is_some() {
             return Ok(true);
         }
     }

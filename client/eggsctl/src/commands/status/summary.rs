@@ -18,7 +18,10 @@ pub fn facts(status: &Status, map: &pb::ClusterMapReply, shuckle: &[String]) -> 
     status.warnings.iter().for_each(|warning| facts.add("warning", warning));
     facts.add("can lose", &status.can_lose.text);
     CanStore::of(map).iter().for_each(|room| facts.add("can store", &room.text));
-    status.backups.iter().for_each(|backups| facts.add("backups", &backups.text));
+    status
+        .backups
+        .iter()
+        .for_each(|backups| facts.add("backups", format_args!("of the metadata only, {}", backups.text)));
     let disks = map.block_services.iter().filter(|disk| !flags::is_bucket(disk.flags)).count();
     let hosts = count(status.hosts.len() as u64, "host", "hosts");
     facts.add(

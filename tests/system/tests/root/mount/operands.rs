@@ -27,6 +27,20 @@ fn commands_take_paths_in_a_mount_unless_they_have_another_meaning() {
     ctl.ok("sync m/docs back");
     assert!(folder.path().join("back/copy").is_file());
 
+    inside.refused("rm -r ..", &["'.' and '..' cannot be removed"]);
+    inside.refused("mv . /moved", &["'.' and '..' cannot be removed"]);
+    drop(inside.run(["rmdir", "-p", "a/b"]).code(2));
+    std::fs::write(folder.path().join("back/more"), "more").unwrap();
+    inside.ok(&format!("sync {}/back .", folder.path().display()));
+    inside.ok(&format!("cp more {}", folder.path().display()));
+    assert!(folder.path().join("more").is_file());
+
+    // On this host, the absolute link leads out of the mount.
+    ctl.ok("ln -s /team/docs /team/docs/absolute");
+    ctl.ok("ln -s . /team/docs/relative");
+    inside.refused("rm absolute/more", &["symbolic link", "eggs:/team/docs/absolute/more"]);
+    inside.ok("rm relative/more");
+
     // The same path in another cluster is another file.
     let other = Up::start(&folder.path().join("other"));
     other.ctl().ok("mkdir -p /team/docs");
@@ -35,7 +49,8 @@ fn commands_take_paths_in_a_mount_unless_they_have_another_meaning() {
 
     let reader = MountedDirectory::start_by(&ctl, &folder.path().join("r"), "/team", &["--read-only"]);
     ctl.refused("rm r/new", &["read-only", "eggs:/team/new"]);
-    assert_eq!(ctl.run(["cat", "r/new"]).code(0).text(), "new");
+    ctl.refused("share r/new", &["may show an earlier time"]);
+    assert_eq!(ctl.run(["ls", "r"]).code(0).text(), "docs\nnew\n");
     reader.stop();
 
     // These commands have always succeeded with a path in the cluster, and afterwards that path exists or existed.
