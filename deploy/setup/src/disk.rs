@@ -141,6 +141,11 @@ pub(crate) fn is_on(info: &pb::BlockServiceInfo, host: &str) -> bool {
         && if info.host.is_empty() { info.failure_domain == host } else { info.host == host }
 }
 
+/// Returns whether the directory of a disk on this host still holds that disk.
+fn is_present(info: &pb::BlockServiceInfo) -> bool {
+    eggs_blockd::inspect::identity(Path::new(&info.path)).is_ok_and(|found| found.service.0 == info.id)
+}
+
 /// A planned change to this host's disks.
 #[derive(Debug)]
 pub struct DiskChange {
@@ -275,7 +280,15 @@ impl Setup<'_> {
             &change.client.cluster_map().await?,
         )?;
         self.restart(&change, &change.plan()?).await?;
-        let map = self.until(&change.client, |map| Disk::missing(&change.new, &change.host, map)).await?;
+        // A registry that has restarted too lists the old disk as working at first, so the directory decides.
+        let gone = change.old.as_ref().filter(|old| !is_present(old)).map(|old| old.id);
+        let without_gone = |mut map: pb::ClusterMapReply| {
+            map.block_services.retain(|info| Some(info.id) != gone);
+            map
+        };
+        let missing =
+            |map: &pb::ClusterMapReply| Disk::missing(&change.new, &change.host, &without_gone(map.clone()));
+        let map = without_gone(self.until(&change.client, missing).await?);
         let is_new = |info: &pb::BlockServiceInfo| {
             let is_ours =
                 flags::readable(info.flags) && (is_on(info, &change.host) || flags::is_bucket(info.flags));
@@ -326,6 +339,8 @@ impl Setup<'_> {
                 .map(|info| format!("waiting until {} is no longer served", info.path))
         })
         .await?;
+        // A janitor that has restarted with the disk service has to count the blocks again.
+        Wait::new(client, self.timeout).on_progress(&mut self.on_progress).until_empty(ids).await?;
         client.forget_block_services(ids).await?;
         Ok(())
     }
