@@ -8,7 +8,14 @@
 //! and old versions that nothing keeps any more), `snapshots` (snapshots that policies require), `backups`
 //! (metadata backups), `recovered` (shared references that `recover` may have lost), `tiers` and `expiry`
 //! (files that reach a given age, found by the walk in `aging`), and `waiting` (small files whose contents
-//! are still in the metadata). `jobs` has the jobs that users have given the janitor.
+//! are still in the metadata).
+//!
+//! Further work is in `areas` (marking access areas), `handovers` (transferring settings to a new tree),
+//! `moves` (copies left by killed moves), `exports`, `totals` (directory totals), `limits` (quotas and limits
+//! on history), `disk_scrub` and `unknown_blocks` (checking one disk), `refit` (re-encoding a span),
+//! `lost_spans` (damage beyond repair) and `lost_directories` (grants and keys of removed directories).
+//! `claims` finds the redundancy that a version needs, and `jobs` has the jobs that users have given the
+//! janitor.
 //!
 //! The janitor stores nothing on disk. The metadata has the locations of blocks and the times of checks, and
 //! the registry has the progress of jobs. A killed janitor therefore continues where it stopped, or another

@@ -1,4 +1,4 @@
-//! Schedules reads from hard disks, where a seek takes as long as reading a megabyte and a half (ADR 0087).
+//! Schedules reads from hard disks, where a seek takes as long as reading a megabyte and a half (ADR 0100).
 //!
 //! The kernel's read-ahead starts with short requests and alternates between all readers. To avoid those
 //! seeks, a range is first loaded into the page cache as a whole. At most two long ranges are in the disk's
