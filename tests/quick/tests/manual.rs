@@ -66,6 +66,16 @@ fn commands_in_the_backup_guide_work() {
     Reader::default().follow("docs/operate/backup.md");
 }
 
+#[test]
+fn commands_in_the_access_guide_work() {
+    Reader::default().follow("docs/operate/access.md");
+}
+
+#[test]
+fn commands_in_the_guide_to_full_disks_work() {
+    Reader::default().follow("docs/operate/full-disks.md");
+}
+
 fn follow_text(text: &str) {
     let directory = scratch();
     let page = directory.path().join("page.md");

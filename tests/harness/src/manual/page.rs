@@ -35,7 +35,7 @@ pub fn examples(page: impl AsRef<Path>) -> Vec<Example> {
     let mut found = Vec::new();
     let mut above = "";
     while let Some((number, line)) = lines.next() {
-        let marker = std::mem::replace(&mut above, line);
+        let marker = std::mem::replace(&mut above, line.trim_start());
         let Some(language) = line.trim_start().strip_prefix("```") else { continue };
         let block: Vec<_> = lines.by_ref().take_while(|(_, line)| line.trim() != "```").collect();
         let prompt = match language {

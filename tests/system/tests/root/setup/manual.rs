@@ -90,3 +90,47 @@ fn commands_in_the_guide_to_growing_a_cluster_work() {
     first.ok(&format!("eggsctl host replace host-1 $(eggsctl host invite) {disks}"));
     first.assert_whole(&sum, 10);
 }
+
+const HARD_DISKS: &str = "--disk /srv/0:HDD /srv/1:HDD /srv/2:HDD";
+
+#[test]
+fn commands_in_the_guide_to_hosts_without_systemd_work() {
+    let site = Site::new();
+    let machines = machines(&site);
+    for machine in machines.values() {
+        machine.ok(r"rmdir /run/systemd/system && printf '10.77.0.1 eggs1\n10.77.0.2 eggs2\n' >> /etc/hosts");
+    }
+    follow(&machines, examples("docs/operate/without-systemd.md"));
+}
+
+/// With one process, each change of the disks restarts the registry and the janitor too.
+#[test]
+fn commands_in_the_guide_to_larger_drives_work() {
+    let site = Site::new();
+    let machines = BTreeMap::from([("server", site.machine("server", 1))]);
+    let server = &machines["server"];
+    server.init(&format!("--replicas 1 --one-process {HARD_DISKS}"));
+    let sum = server.store();
+    let mut before = examples("docs/operate/larger-drive.md");
+    let swap = before.iter().position(|example| example.command.starts_with("systemctl start")).unwrap();
+    let after = before.split_off(swap);
+    follow(&machines, before);
+    server.ok("rm -r /srv/1 && mkdir /srv/1");
+    follow(&machines, after);
+    server.assert_whole(&sum, 3);
+}
+
+#[test]
+fn commands_in_the_guide_to_restored_services_work() {
+    let site = Site::new();
+    let machines = BTreeMap::from([("server", site.machine("server", 1))]);
+    let server = &machines["server"];
+    server.ok(&format!("eggsctl up -d --data /srv/lost {HARD_DISKS}"));
+    let sum = server.store();
+    server.ok("eggsctl backup now && eggsctl down --data /srv/lost && rm -r /srv/lost");
+    server
+        .ok("eggsctl restore /srv/0 /srv/1 /srv/2 --data /srv/eggs --yes && eggsctl up -d --data /srv/eggs");
+    follow(&machines, examples("docs/operate/restored-service.md"));
+    server.ok("test -e /etc/systemd/system/multi-user.target.wants/eggs-host.service");
+    server.assert_whole(&sum, 3);
+}
