@@ -199,7 +199,8 @@ struct PurgeTree {
     purged: Mutex<Purged>,
     /// The purged files that share data. They are added to `purged` at the end.
     shared: Mutex<SharedHistory<()>>,
-    /// The purged files that were still stored afterwards, on shards that cannot report shared data beforehand.
+    /// The purged files that seemed to share no data, but were still stored afterwards. Shards below level 6 do not
+    /// report shared data, and a recovered shard keeps purged files until its loans have been checked.
     still_stored: Mutex<Vec<InodeId>>,
     /// For each hard-linked file, the number of links that the walk has not visited yet. Keyed by the file's
     /// hidden directory (anchor).
@@ -574,11 +575,11 @@ impl PurgeTree {
         for deaths in due.chunks(NAMES_AT_ONCE) {
             let anchors = self.anchors(deaths).await.about(path)?;
             let mut files = self.files(deaths).await.about(path)?;
-            let mut gone = Vec::new();
+            let mut unshared = Vec::new();
             for (death, outcome) in deaths.iter().zip(self.remove(directory, deaths, scope).await) {
                 let is_gone = death.owned && matches!(outcome, Ok(None));
                 if let Some(file) = files.remove(&death.target).filter(|_| is_gone) {
-                    gone.push(InodeId(file.file));
+                    unshared.extend((!is_shared(&file)).then_some(InodeId(file.file)));
                     self.count_space(file);
                 }
                 let path = || if directory.is_anchor() { path.clone() } else { path.join(&death.name) };
@@ -589,9 +590,8 @@ impl PurgeTree {
                         .extend(self.after_link(PurgeDirectory::new(anchor, path(), scope)).await?);
                 }
             }
-            let upkeep = Upkeep::new(self.run.client());
-            if !upkeep.reports_sharing() && !self.dry_run {
-                let stored = upkeep.nameless(gone).await.about(path)?;
+            if !self.dry_run {
+                let stored = Upkeep::new(self.run.client()).nameless(unshared).await.about(path)?;
                 self.still_stored.lock().extend(stored.into_iter().map(|(file, _)| file));
             }
         }
