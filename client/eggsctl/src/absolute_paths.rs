@@ -27,6 +27,7 @@ enum AtMountpoint {
 
 /// Returns the command, parsed again if some of its operands have turned out to be local paths.
 pub async fn resolve(command: Command, arguments: &[OsString], context: &CommandContext) -> Outcome<Command> {
+    note_default_path(&command, arguments, context);
     let operands =
         if command.takes_paths() { in_mount::absolute_operands(&arguments[1..]) } else { Vec::new() };
     if operands.is_empty() {
@@ -53,6 +54,21 @@ pub async fn resolve(command: Command, arguments: &[OsString], context: &Command
         }
     }
     Ok(EggsctlCli::parse_from(arguments).command)
+}
+
+/// Says that a command without a path starts at the cluster's root, if the working directory is in a mount.
+fn note_default_path(command: &Command, arguments: &[OsString], context: &CommandContext) {
+    let has_default =
+        matches!(command, Command::Ls(_) | Command::Tree(_) | Command::Find(_) | Command::Du(_));
+    let has_path =
+        arguments[1..].iter().any(|typed| ClusterPath::typed(typed).is_ok()) || !in_mount::used().is_empty();
+    if has_default
+        && !has_path
+        && context.out.is_terminal()
+        && InMount::find_local(OsStr::new(".")).is_some_and(|here| !here.path.is_root())
+    {
+        context.out.remark("note: starting at the root of the cluster; add . for the working directory");
+    }
 }
 
 async fn look(client: &Client, operand: &InMount) -> Outcome<AtMountpoint> {

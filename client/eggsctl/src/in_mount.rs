@@ -36,6 +36,18 @@ pub fn check_removable(path: &ClusterPath) -> Result<(), &'static str> {
     if is_dots { Err("'.' and '..' cannot be removed or moved") } else { Ok(()) }
 }
 
+/// Returns `path` as a local path, spelled like the operand in a mount below which it was found. Other programs can
+/// then use the path.
+pub fn as_typed(operands: &[InMount], path: Vec<u8>) -> Vec<u8> {
+    let local = |operand: &InMount| {
+        let below = Path::new(OsStr::from_bytes(&path))
+            .strip_prefix(OsStr::from_bytes(operand.path.as_bytes()))
+            .ok()?;
+        Some(if below.as_os_str().is_empty() { operand.typed.clone() } else { operand.typed.join(below) })
+    };
+    operands.iter().find_map(local).map_or(path, |local| local.into_os_string().into_encoded_bytes())
+}
+
 /// Makes [`InMount::of_operand`] read this absolute operand as a local path.
 pub fn read_as_local(typed: &OsStr) {
     LOCAL_OPERANDS.lock().push(typed.to_owned());
@@ -56,6 +68,7 @@ pub fn absolute_operands(arguments: &[OsString]) -> Vec<(&OsStr, InMount)> {
 pub struct InMount {
     pub path: ClusterPath,
     local: PathBuf,
+    typed: PathBuf,
     /// The operand was `.` or `..`, or has ended in one of them.
     is_dots: bool,
     pub mountpoint: PathBuf,
@@ -104,6 +117,7 @@ impl InMount {
     pub fn find_local(typed: &OsStr) -> Option<InMount> {
         let mut found = InMount::at(&joined(std::env::current_dir().ok()?, Path::new(typed)))?;
         let last = typed.as_bytes().rsplit(|&byte| byte == b'/').find(|name| !name.is_empty());
+        found.typed = typed.into();
         found.is_dots = matches!(last, Some(b"." | b".."));
         if found.is_dots || typed.as_bytes().ends_with(b"/") {
             found.path = as_directory(&found.path);
@@ -123,6 +137,7 @@ impl InMount {
         Some(InMount {
             path: ClusterPath::typed(path.as_os_str()).ok()?,
             local: local.to_owned(),
+            typed: local.to_owned(),
             is_dots: false,
             mountpoint: mountpoint.to_owned(),
             addresses: addresses.split(',').map(str::to_owned).collect(),

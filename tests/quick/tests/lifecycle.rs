@@ -297,7 +297,7 @@ fn detached_cluster_starts_and_stops() {
     for is_new in [true, false] {
         let ready = up(&data, &["--detach"]).ok().text();
         assert!(ready.starts_with("ready in "), "{ready}");
-        assert_eq!(ready.contains("contained no cluster"), is_new, "{ready}");
+        assert_eq!(ready.contains("new and empty"), is_new, "{ready}");
         let address = ready.split("http://").nth(1).unwrap().split('/').next().unwrap();
         let ctl = Ctl::new(address);
         ctl.ok("mkdir -p /d");

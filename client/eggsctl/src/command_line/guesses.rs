@@ -48,7 +48,7 @@ const COMMANDS: [(&[&str], &str); 24] = [
         &["cd", "pwd"],
         "there is no working directory; write paths as /path, or work in a mount: `eggsctl mount DIR`",
     ),
-    (&["md5sum", "sha256sum", "hash", "sum"], "`eggsctl checksum PATH` prints a checksum"),
+    (&["sha256sum", "hash", "sum"], "`eggsctl checksum -a sha256 PATH` prints the SHA-256 of a file"),
     (
         &["logs"],
         "`eggsctl events` lists what has happened in the cluster, and `eggsctl log PATH` the versions of a file",
@@ -61,7 +61,8 @@ const COMMANDS: [(&[&str], &str); 24] = [
 ];
 
 /// For a command and a part of the name of its missing or invalid argument, the tip.
-const EXAMPLES: [(&str, &str, &str); 4] = [
+const EXAMPLES: [(&str, &str, &str); 5] = [
+    ("create", "PATH", "the name comes first: `eggsctl snapshot create NAME /PATH`"),
     (
         "add",
         "--role",
@@ -75,7 +76,8 @@ const EXAMPLES: [(&str, &str, &str); 4] = [
 const ADDRESS_OPTIONS: [&str; 7] =
     ["--host", "--cluster", "--address", "--url", "--endpoint", "--endpoint-url", "-H"];
 /// Options that a command does not have, each with the option that does their job if the command has that one.
-const OPTIONS: [(&[&str], &str, &str); 6] = [
+const OPTIONS: [(&[&str], &str, &str); 7] = [
+    (&["--detach", "--daemon", "--background"], "foreground", "a mount runs in the background by default"),
     (&["--force", "-f", "-y"], "yes", "--yes skips the confirmation"),
     (&["--format", "--output", "-o", "-c", "--printf"], "json", "--json prints every field for scripts"),
     (
@@ -87,6 +89,8 @@ const OPTIONS: [(&[&str], &str, &str); 6] = [
     (&["-size", "--size"], "min-size", "--min-size and --max-size take a size, as in --min-size 10M"),
     (&["--trash", "--removed"], "deleted", "--deleted lists deleted files"),
 ];
+/// Subcommands that mean the same in every group that has one of them.
+const VERBS: [&[&str]; 3] = [&["add", "create", "new"], &["rm", "delete", "del"], &["get", "show", "info"]];
 /// The options of find(1) that `eggsctl find` spells differently.
 const FIND_OPTIONS: [(&str, &str); 5] = [
     ("-name", "--name"),
@@ -104,16 +108,15 @@ pub fn retry(arguments: &mut [OsString], mut error: clap::Error) -> Result<Eggsc
     for argument in &arguments[1..] {
         command = command.find_subcommand(argument).unwrap_or(command);
     }
-    if error.kind() == ErrorKind::UnknownArgument && command.get_name() == "find" {
-        for argument in arguments.iter_mut() {
-            if let Some((_, own)) = FIND_OPTIONS.iter().find(|(other, _)| argument == other) {
-                *argument = own.into();
-            }
+    let is_respelled = match error.kind() {
+        ErrorKind::UnknownArgument if command.get_name() == "find" => respell_find(arguments),
+        ErrorKind::InvalidSubcommand if command.get_name() != root.get_name() => {
+            respell_verb(command, &error, arguments).is_some()
         }
-        match EggsctlCli::try_parse_from(&*arguments) {
-            Ok(cli) => return Ok(cli),
-            Err(other) => error = other,
-        }
+        _ => false,
+    };
+    if is_respelled {
+        return EggsctlCli::try_parse_from(&*arguments).or_else(|error| retry(arguments, error));
     }
     let tip = match error.kind() {
         ErrorKind::InvalidSubcommand if command.get_name() == root.get_name() => command_tip(&error),
@@ -135,6 +138,52 @@ pub fn retry(arguments: &mut [OsString], mut error: clap::Error) -> Result<Eggsc
     Err(error)
 }
 
+/// Replaces a subcommand, such as `create`, with the synonym that `group` has.
+fn respell_verb(group: &clap::Command, error: &clap::Error, arguments: &mut [OsString]) -> Option<()> {
+    let typed = error.get(ContextKind::InvalidSubcommand)?.to_string();
+    let synonyms = VERBS.iter().find(|synonyms| synonyms.contains(&typed.as_str()))?;
+    let own = synonyms.iter().find(|verb| group.find_subcommand(verb).is_some())?;
+    *arguments.iter_mut().find(|argument| **argument == *typed)? = own.into();
+    Some(())
+}
+
+/// Replaces the options of find(1) that have an exact equivalent. Returns whether there were any.
+fn respell_find(arguments: &mut [OsString]) -> bool {
+    let before = arguments.to_vec();
+    for (at, argument) in before.iter().enumerate() {
+        let value = before.get(at + 1).and_then(|value| value.to_str());
+        if let Some((_, own)) = FIND_OPTIONS.iter().find(|(other, _)| argument == other) {
+            arguments[at] = own.into();
+        } else if let Some((own, limit)) = value.and_then(|value| find_limit(argument.to_str()?, value)) {
+            arguments[at] = own.into();
+            arguments[at + 1] = limit.into();
+        }
+    }
+    before != arguments
+}
+
+/// Translates a limit such as `-size +1M` or `-mtime -7`. find(1) rounds sizes up, and ages down, to whole units.
+fn find_limit(option: &str, value: &str) -> Option<(&'static str, String)> {
+    let (sign, rest) = value.split_at_checked(1)?;
+    let digits = rest.trim_end_matches(char::is_alphabetic);
+    let number = u64::from(digits.parse::<u32>().ok()?);
+    let unit = &rest[digits.len()..];
+    let bytes = || {
+        [("c", 1), ("", 512), ("k", 1 << 10), ("M", 1 << 20), ("G", 1 << 30)]
+            .into_iter()
+            .find(|own| own.0 == unit)
+    };
+    Some(match (option, sign, unit) {
+        ("-size", "+", _) => ("--min-size", (number * bytes()?.1 + 1).to_string()),
+        ("-size", "-", _) => ("--max-size", (number.checked_sub(1)? * bytes()?.1).to_string()),
+        ("-mtime", "-", "") => ("--newer", format!("{number}d")),
+        ("-mtime", "+", "") => ("--older", format!("{}d", number + 1)),
+        ("-mmin", "-", "") => ("--newer", format!("{number}min")),
+        ("-mmin", "+", "") => ("--older", format!("{number}min")),
+        _ => return None,
+    })
+}
+
 fn command_tip(error: &clap::Error) -> Option<&'static str> {
     let typed = error.get(ContextKind::InvalidSubcommand)?.to_string();
     COMMANDS.iter().find(|(others, _)| others.contains(&typed.as_str())).map(|(_, tip)| *tip)
@@ -147,6 +196,9 @@ fn option_tip(command: &clap::Command, arguments: &[OsString]) -> Option<&'stati
         };
         command.get_arguments().flat_map(spellings).flatten().any(|own| own == option)
     };
+    if has("--bytes") && has("--history") {
+        return Some("each limit has an option, as in `eggsctl quota set /PATH --bytes 1G`");
+    }
     let typed = arguments.iter().filter_map(|argument| argument.to_str()?.split('=').next());
     typed.filter(|option| !has(option)).find_map(|option| {
         if ADDRESS_OPTIONS.contains(&option) {
@@ -178,10 +230,25 @@ mod tests {
             ("cp -af a eggs:/b", "cp"),
             ("sync -avzP a eggs:/b", "sync"),
             ("find / -name a -type f -maxdepth 2", "find"),
+            ("find / -size +1M -mtime -1 -print0", "find"),
+            ("s3 key create ann", "s3"),
+            ("snapshot delete a", "snapshot"),
             ("df -h .", "df"),
         ] {
             assert_eq!(parse(line), Ok(name), "{line}");
         }
+    }
+
+    #[test]
+    fn limits_of_find_keep_their_rounding() {
+        for (option, value, own, limit) in [
+            ("-size", "+1M", "--min-size", "1048577"),
+            ("-size", "-2k", "--max-size", "1024"),
+            ("-mtime", "+7", "--older", "8d"),
+        ] {
+            assert_eq!(find_limit(option, value), Some((own, limit.to_owned())));
+        }
+        assert_eq!(find_limit("-size", "1M"), None);
     }
 
     #[test]
@@ -195,7 +262,10 @@ mod tests {
             ("mv a eggs:/", "copies a local file"),
             ("user add ann", "a writer may change them"),
             ("purge --force /a", "--yes"),
-            ("find / -name a -mtime -7", "--newer 7d"),
+            ("find / -name a -mtime 7", "--newer 7d"),
+            ("snapshot create /a b", "the name comes first"),
+            ("quota set /a 1G", "--bytes 1G"),
+            ("mount --detach m", "in the background by default"),
             ("mount /Photos eggs", "the local directory comes first"),
         ] {
             let error = parse(line).unwrap_err();

@@ -9,6 +9,7 @@ use serde::Serialize;
 use crate::args::{AtArg, JsonFlag};
 use crate::context::CommandContext;
 use crate::failure::Outcome;
+use crate::in_mount;
 use crate::output::{JsonAttributes, JsonPath, json_time};
 
 /// Find files, links and directories
@@ -100,13 +101,14 @@ impl FindArgs {
         let options = self.options(view.client()).await?;
         let json = self.json.json;
         let null = self.null;
+        let operands = if json { Vec::new() } else { in_mount::used() };
         let trees = context.printing(view.client(), move |out, event| {
             let (path, metadata, died_at) = match event {
                 Event::Matched { path, metadata } => (path, metadata, None),
                 Event::MatchedDeleted { path, metadata, died_at } => (path, metadata, Some(died_at)),
                 _ => return Ok(()),
             };
-            let path = path.to_bytes();
+            let path = in_mount::as_typed(&operands, path.to_bytes());
             if json {
                 out.json_row(&JsonMatch {
                     path: JsonPath::of(&path),

@@ -106,7 +106,7 @@ impl LogArgs {
     ) -> Outcome {
         let mut history = trees.history(path, at).await?;
         let zone = TimeZone::system();
-        let mut has_replaced = false;
+        let mut replaced_at = None;
         for _ in 0..self.number.unwrap_or(u64::MAX) {
             let Some(Revision { version, earlier, can_undelete, object, .. }) = history.next().await? else {
                 break;
@@ -120,7 +120,9 @@ impl LogArgs {
                 earlier: earlier.clone(),
                 object,
             };
-            has_replaced |= matches!(row.version.went, Some(Went::Replaced));
+            if matches!(row.version.went, Some(Went::Replaced)) {
+                replaced_at = replaced_at.or(row.version.last_there());
+            }
             if self.json.json {
                 out.json_row(&json(path, row))?;
             } else {
@@ -132,9 +134,12 @@ impl LogArgs {
                 return Err(error.into());
             }
         }
-        if has_replaced && out.is_terminal() && !self.json.json {
+        if let Some(at) = replaced_at.filter(|_| out.is_terminal() && !self.json.json) {
+            let at = times::rfc3339(at);
             let path = quoted(path.as_bytes());
-            out.sentence(format_args!("To go back to an old version: `eggsctl cp --at TIME {path} {path}`"))?;
+            out.sentence(format_args!(
+                "To go back to the last replaced version: `eggsctl cp --at {at} {path} {path}`"
+            ))?;
         }
         Ok(())
     }

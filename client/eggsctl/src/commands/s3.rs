@@ -154,7 +154,7 @@ impl KeyAdd {
         let out = &context.out;
         let user = self.user.as_ref().or(client.login().map(|login| &login.name));
         let user = user.ok_or_else(|| {
-            CommandFailure::Usage("USER is required, since you are not logged in".to_owned())
+            CommandFailure::Usage("USER is required, since you are not logged in; `eggsctl s3 key add NAME --role writer` adds a user with a key".to_owned())
         })?;
         // Check the options first, so that an invalid one fails before a user is added.
         let chosen = self.chosen_credentials()?;

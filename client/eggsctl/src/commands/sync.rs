@@ -154,6 +154,7 @@ impl SyncArgs {
     pub async fn run(self, context: &CommandContext) -> Outcome {
         let [source, destination] = self.locations()?;
         let options = self.options()?;
+        self.note_nesting(&context.out);
         let Some(file) = &self.source_login else {
             return self.once(context, context.client().await?, source, destination, options).await;
         };
@@ -184,6 +185,22 @@ impl SyncArgs {
             return Ok(locations);
         }
         Ok(locations.map(|location| in_cluster(&location).map_or(location, Location::Cluster)))
+    }
+
+    /// Says where the copy goes if DST ends with a slash, because rsync and `aws s3 sync` read that differently.
+    fn note_nesting(&self, out: &Out) {
+        let destination = self.destination.to_string_lossy();
+        let parent = destination.trim_end_matches('/');
+        let source = self.source.to_string_lossy();
+        let name = source.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
+        let is_nested = parent != destination
+            && !["", "eggs:"].contains(&parent)
+            && !Address::is_meant(parent.as_bytes());
+        if out.is_terminal() && is_nested && !["", ".", "..", "eggs:"].contains(&name) {
+            out.remark(format_args!(
+                "note: the copy is {parent}/{name}, because the destination ends with a slash; without that slash, it is {parent} itself"
+            ));
+        }
     }
 
     fn options(&self) -> Outcome<SyncOptions> {

@@ -350,6 +350,9 @@ impl UpArgs {
             });
         }
         context.out.prose(READY_INDENT, String::from_utf8_lossy(&said).trim_end())?;
+        if self.s3.is_some() && context.out.is_terminal() {
+            context.out.line("  s3 key     eggsctl s3 key add NAME --role writer")?;
+        }
         context.out.flush()
     }
 

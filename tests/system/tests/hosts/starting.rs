@@ -297,7 +297,9 @@ fn unreachable_cluster_is_reported_before_the_timeout() {
     // This listener accepts connections and never replies, like a cluster that is short of CPU.
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let silent = listener.local_addr().unwrap();
-    for (address, advice) in [(reserve_port(), "`eggsctl up` starts one"), (silent, "may be busy")] {
+    for (address, advice) in
+        [(reserve_port(), "`eggsctl up` starts one"), (silent, "is slow or still starting")]
+    {
         let mut command = program("eggsctl");
         // The message is due within a second, so it comes before the command gives up.
         command.args(["ls", "--timeout", "5s", "/"]).env("EGGS_SHUCKLE", address.to_string());

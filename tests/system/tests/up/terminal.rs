@@ -57,6 +57,9 @@ fn output_at_a_terminal_answers_first_and_hides_internals() {
     assert!(piped.starts_with("inode=") && with_blocks.replace('\r', "").ends_with(&piped), "{with_blocks}");
     assert!(shown(&ctl, "policy set /photos keep=9w").starts_with("/photos now has keep=#d\nnote: "));
 
+    let nested = shown(&ctl, "sync -n photos/ eggs:/photos/");
+    assert!(nested.starts_with("eggsctl: sync: note: the copy is eggs:/photos/photos, because"), "{nested}");
+
     let status = until("a healthy cluster", TOO_LONG, || {
         Some(shown(&ctl, "status")).filter(|status| status.starts_with("health     healthy\n"))
     });

@@ -10,7 +10,7 @@ export function LoginForm() {
   // The server refuses a login over http, but by then it would have crossed the network in the clear.
   if (location.protocol !== "https:") {
     return (
-      <a class="button primary" href={`https://${location.host}/?login${location.hash}`}>
+      <a class="button primary" href={`${location.origin.replace("http:", "https:")}/?login${location.hash}`}>
         Log in over https
       </a>
     );

@@ -18,6 +18,8 @@ fn commands_take_paths_in_a_mount_unless_they_have_another_meaning() {
     inside.ok("cp notes.md ../copy");
     inside.ok("ln ./notes.md link");
     assert_eq!(inside.ok("ls ..").text(), "copy\ndocs\n");
+    assert_eq!(inside.ok("find . -name notes.md").text(), "./notes.md\n");
+    assert!(inside.at_terminal("ls", 0, "").text().contains("add . for the working directory"));
     assert_eq!(inside.ok("ls").text(), "team\n");
     assert_eq!(ctl.ok("cat m/docs/link").text(), "notes");
     drop(inside.run(["ls", "../.eggs/dead"]).code(2));
