@@ -3,6 +3,7 @@
 
 mod home;
 mod manual;
+mod operating;
 
 use std::process::Command;
 
