@@ -161,6 +161,11 @@ await run(browser, faults, {
     await button("Now").click();
     await button("Delete").waitFor();
     await page.locator("pre", { hasText: "new model" }).waitFor();
+    await button("Rename").click();
+    await page.getByLabel("New name").fill("final.txt");
+    await page.getByLabel("New name").press("Enter");
+    await page.locator(".details").waitFor({ state: "detached" });
+    await page.getByRole("link", { name: "final.txt" }).waitFor();
   },
 
   async "a long list loads as it is scrolled, and draws few rows"() {

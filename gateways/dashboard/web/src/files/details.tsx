@@ -7,14 +7,14 @@ import { isBefore, toMs } from "../api/time";
 import type { Instant, Reply, Version } from "../api/types";
 import { mediaKind } from "../media/media";
 import { Player } from "../media/viewer";
-import type { Params } from "../route";
+import { type Params, replace } from "../route";
 import { useCan } from "../shell/session";
 import { useFocusHeir } from "../ui/focus";
 import { Icon } from "../ui/icon";
 import { Empty } from "../ui/parts";
 import { Await } from "../ui/states";
-import { bytes, counted, joined, moment, SECOND } from "../words";
-import type { Act } from "./actions";
+import { bytes, capital, counted, joined, moment, SECOND } from "../words";
+import type { Act, Verb } from "./actions";
 import { nameOf } from "./paths";
 import { type Restore, RestoreButton } from "./restore";
 
@@ -86,10 +86,12 @@ function Preview({ path, version: { kind, size }, preview, at, enlarged }: Previ
   );
 }
 
-function DeleteButton({ onClick }: { onClick: () => void }) {
+const CHANGES: Verb[] = ["rename", "move", "delete"];
+
+function ChangeButton({ verb, onClick }: { verb: Verb; onClick: () => void }) {
   return (
     <button ref={useFocusHeir()} type="button" class="small" onClick={onClick}>
-      Delete
+      {capital(verb)}
     </button>
   );
 }
@@ -112,7 +114,10 @@ function Versions({ path, at, here, restore, act, of, isCurrent }: Props & { of:
   // A name that was deleted by then shows its last version.
   const shown = versions.find((version) => !at || !isBefore(at, version.created_at));
   const isTaken = !isFormer && versions[0]?.died_at === null;
-  const mayDelete = can.write && !at && isCurrent && !isFormer && shown?.died_at === null;
+  const mayChange = can.write && !at && isCurrent && !isFormer && shown?.died_at === null;
+  const close = () => replace(here({ open: undefined }));
+  // A deleted file stays open, because its versions can be restored here.
+  const change = (verb: Verb, { kind }: Version) => act({ verb, targets: [{ path, kind }], onDone: verb === "delete" ? undefined : close });
   const living = isFormer ? "its directory was moved later" : "current";
   const fate = ({ went, by }: Version) => (went ? joined([went === "moved" ? "moved away" : went, by && `by ${by}`], " ") : living);
   return (
@@ -134,7 +139,7 @@ function Versions({ path, at, here, restore, act, of, isCurrent }: Props & { of:
       <div class="apart">
         <h4>{more ? `The latest ${versions.length} versions` : counted(versions.length, "version")}</h4>
         <div class="tools">
-          {mayDelete && <DeleteButton onClick={() => act({ verb: "delete", targets: [{ path, kind: shown.kind }] })} />}
+          {mayChange && CHANGES.map((verb) => <ChangeButton key={verb} verb={verb} onClick={() => change(verb, shown)} />)}
           {can.share && shown?.kind === "file" && (
             <button
               type="button"
