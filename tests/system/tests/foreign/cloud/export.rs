@@ -206,7 +206,7 @@ fn an_export_that_loses_its_directory_deletes_nothing() {
     until_lost();
     cloud.assert_has("mirror", "tree");
 
-    ctl.ok("undelete /a/data");
+    drop(ctl.run(["undelete", "/a/data"]).code(0));
     let failures = || {
         let metrics = eggs_tests::get(up.address(), "/metrics").body;
         let value = metrics.lines().find_map(|line| line.strip_prefix("eggs_janitor_export_failures_total "));

@@ -52,7 +52,7 @@ fn a_directory_replaces_an_empty_one() {
             assert_eq!(fs::read(past.join("removed")).unwrap(), b"removed");
 
             fs::rename(&old, &new).unwrap();
-            ctl.ok(&format!("undelete /{to}"));
+            ctl.run(["undelete", &format!("/{to}")]).code(0).says(&["restored empty"]);
             assert_eq!(fs::metadata(&old).unwrap().ino(), replaced);
         }
     });
