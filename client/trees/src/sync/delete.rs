@@ -36,6 +36,9 @@ pub(crate) async fn remove(syncer: &Arc<SyncTree>, removals: Vec<SyncRemoval>) -
     for mut removal in removals {
         spare_returned_names(syncer, &mut removal).await?;
         let SyncRemoval { to, path, state, files, directories, .. } = removal;
+        for name in &files {
+            syncer.planned(SyncChange::Remove, &path, name, false)?;
+        }
         copier.make_writable(&to)?;
         syncer.summary.lock().removed += files.len() as u64;
         copier.remove_files(&to, files).await?;
@@ -43,6 +46,7 @@ pub(crate) async fn remove(syncer: &Arc<SyncTree>, removals: Vec<SyncRemoval>) -
             if syncer.is_rollback && rollback::is_gone(&to, &name).await? {
                 continue;
             }
+            syncer.planned(SyncChange::Remove, &path, &name, true)?;
             let may_keep_some = !syncer.options.exclude.is_empty()
                 || syncer.is_rollback && rollback::has_settings(run.client(), &to, &name).await?;
             let whole = !may_keep_some && copier.remove_whole(&to, &name).await?;
