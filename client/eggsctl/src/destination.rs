@@ -2,10 +2,12 @@
 //! the directory that receives the sources.
 
 use eggs_client::{Client, Refusal, View};
-use eggs_trees::{ClusterPath, SourceNames};
+use eggs_proto::Time;
+use eggs_trees::{ClusterPath, SourceNames, glob};
 
 use crate::context::failure;
 use crate::failure::{CommandFailure, Outcome};
+use crate::output::{Out, count};
 
 /// Splits `paths` into the sources and the destination, which is the last path.
 pub fn split<P>(paths: &[P]) -> Outcome<(&[P], &P)> {
@@ -30,6 +32,16 @@ pub async fn claim_name(names: &mut SourceNames, view: &View, source: &ClusterPa
     let Err(conflict) = names.claim(source.name().unwrap_or_default(), source) else { return Ok(()) };
     let found = view.stat(source).await.map_err(|error| failure(source, error))?;
     if found.is_directory() { Ok(()) } else { Err(conflict.into()) }
+}
+
+/// Names `--glob` after an operand has failed that would match other paths as a pattern.
+pub async fn suggest_glob(out: &Out, client: &Client, operand: &ClusterPath) {
+    let operand = std::slice::from_ref(operand);
+    let Ok(matches) = glob::expand(&client.at(Time::ZERO), operand).await else { return };
+    if matches != operand {
+        let paths = count(matches.len() as u64, "path", "paths");
+        out.remark(format_args!("note: add --glob to treat it as a pattern, which matches {paths}"));
+    }
 }
 
 /// Returns whether the sources go *into* the destination directory, rather than take the destination's name.

@@ -9,7 +9,7 @@ use clap::{CommandFactory as _, Parser as _};
 use super::EggsctlCli;
 
 /// Commands that do not exist, each with the command that does their job.
-const COMMANDS: [(&[&str], &str); 24] = [
+const COMMANDS: [(&[&str], &str); 27] = [
     (
         &["start", "run", "serve", "server", "init", "format", "mkfs"],
         "`eggsctl up --detach` starts a cluster on this machine",
@@ -17,10 +17,16 @@ const COMMANDS: [(&[&str], &str); 24] = [
     (&["restart"], "run `eggsctl down`, and then `eggsctl up --detach`"),
     (&["version"], "`eggsctl --version` prints the version"),
     (&["info", "show"], "`eggsctl status` describes the cluster, and `eggsctl stat PATH` a file"),
+    (&["head", "tail", "less", "more", "wc"], "pipe the output of `eggsctl cat PATH` to that program"),
     (
-        &["head", "tail", "less", "more", "grep", "wc"],
-        "pipe the output of `eggsctl cat PATH` to that program",
+        &["grep", "edit", "vi", "vim", "nano", "tar", "zip", "unzip"],
+        "`eggsctl mount DIR` makes the cluster a local directory, in which any program works",
     ),
+    (
+        &["md5sum", "md5"],
+        "pipe the output of `eggsctl cat PATH` to md5sum, or use `eggsctl checksum -a sha256 PATH`",
+    ),
+    (&["unshare"], "`eggsctl share rm PATH` revokes the links to a file or directory"),
     (&["rsync", "mirror"], "`eggsctl sync DIR eggs:/DIR` copies what differs"),
     (
         &["scp", "import", "add"],
@@ -60,8 +66,11 @@ const COMMANDS: [(&[&str], &str); 24] = [
     ),
 ];
 
+const DIFF_TIP: &str = "--from and --to take times or snapshots: `eggsctl diff --from NAME /PATH`";
 /// For a command and a part of the name of its missing or invalid argument, the tip.
-const EXAMPLES: [(&str, &str, &str); 5] = [
+const EXAMPLES: [(&str, &str, &str); 7] = [
+    ("diff", "--from", DIFF_TIP),
+    ("diff", "PATH", DIFF_TIP),
     ("create", "PATH", "the name comes first: `eggsctl snapshot create NAME /PATH`"),
     (
         "add",
@@ -120,6 +129,9 @@ pub fn retry(arguments: &mut [OsString], mut error: clap::Error) -> Result<Eggsc
     }
     let tip = match error.kind() {
         ErrorKind::InvalidSubcommand if command.get_name() == root.get_name() => command_tip(&error),
+        ErrorKind::InvalidSubcommand if command.get_name() == "snapshot" => {
+            Some("`eggsctl snapshot create NAME /PATH` creates a snapshot")
+        }
         ErrorKind::UnknownArgument => option_tip(command, arguments),
         ErrorKind::MissingRequiredArgument | ErrorKind::TooFewValues | ErrorKind::ValueValidation => {
             let argument = error.get(ContextKind::InvalidArg).map(ToString::to_string).unwrap_or_default();
@@ -196,6 +208,9 @@ fn option_tip(command: &clap::Command, arguments: &[OsString]) -> Option<&'stati
         };
         command.get_arguments().flat_map(spellings).flatten().any(|own| own == option)
     };
+    if command.get_name() == "diff" && !arguments.iter().any(|argument| argument == "--from") {
+        return Some(DIFF_TIP);
+    }
     if has("--bytes") && has("--history") {
         return Some("each limit has an option, as in `eggsctl quota set /PATH --bytes 1G`");
     }
@@ -234,6 +249,7 @@ mod tests {
             ("s3 key create ann", "s3"),
             ("snapshot delete a", "snapshot"),
             ("df -h .", "df"),
+            ("share /a --expires 3d", "share"),
         ] {
             assert_eq!(parse(line), Ok(name), "{line}");
         }
@@ -264,6 +280,9 @@ mod tests {
             ("purge --force /a", "--yes"),
             ("find / -name a -mtime 7", "--newer 7d"),
             ("snapshot create /a b", "the name comes first"),
+            ("snapshot /a b", "snapshot create NAME /PATH"),
+            ("diff before /a", "diff --from NAME"),
+            ("diff /a /b", "diff --from NAME"),
             ("quota set /a 1G", "--bytes 1G"),
             ("mount --detach m", "in the background by default"),
             ("mount /Photos eggs", "the local directory comes first"),

@@ -5,7 +5,7 @@ use eggs_client::{Client, Refusal, Replace};
 use eggs_proto::Time;
 
 use crate::context::{CommandContext, failure};
-use crate::destination::{claim_name, inside, into_directory, split};
+use crate::destination::{claim_name, inside, into_directory, split, suggest_glob};
 use crate::exposure;
 use crate::failure::{CommandFailure, Outcome};
 use crate::in_mount::check_removable;
@@ -64,8 +64,9 @@ impl MvArgs {
                 exposure::note(&context.out, client, to, &before).await;
                 noted = Some(source.parent());
             }
-            if let Some(to) = context.out.note(moved)? {
-                context.out.list(format_args!("moved {source} to {to}"));
+            match context.out.note(moved)? {
+                Some(to) => context.out.list(format_args!("moved {source} to {to}")),
+                None => suggest_glob(&context.out, client, source).await,
             }
         }
         Ok(())

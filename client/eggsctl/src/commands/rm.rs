@@ -6,6 +6,7 @@ use eggs_trees::path::quoted;
 use eggs_trees::{ClusterPath, RemoveOptions, Thoroughness, Trees, glob};
 
 use crate::context::CommandContext;
+use crate::destination::suggest_glob;
 use crate::failure::{CommandFailure, Outcome};
 use crate::in_mount::check_removable;
 use crate::prompt;
@@ -55,8 +56,11 @@ impl RmArgs {
         };
         for path in &paths {
             // If `--interactive` is given, remove a path only after an explicit yes.
-            if !self.interactive || prompt::yes(&format!("eggsctl: rm: remove {path}?")).await? {
-                context.out.note(self.remove(&trees, path).await)?;
+            if self.interactive && !prompt::yes(&format!("eggsctl: rm: remove {path}?")).await? {
+                continue;
+            }
+            if context.out.note(self.remove(&trees, path).await)?.is_none() && !self.unfinished {
+                suggest_glob(&context.out, trees.client(), path).await;
             }
         }
         Ok(())

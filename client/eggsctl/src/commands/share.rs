@@ -35,7 +35,7 @@ pub struct ShareArgs {
     // `typed_password` instead of an error about the path.
     path: Option<OsString>,
     /// How long the link works, or until when: 12h, 30d, 2027-06-30; at most 366d
-    #[arg(long = "for", value_name = "TIME", value_parser = lifetime, default_value = "7d")]
+    #[arg(long = "for", visible_alias = "expires", value_name = "TIME", value_parser = lifetime, default_value = "7d")]
     lasts: Duration,
     #[command(flatten)]
     at: AtArg,
@@ -64,7 +64,7 @@ enum ShareCommand {
     /// Revoke a link. Downloads in progress end within ten seconds
     #[command(visible_aliases = ["remove", "revoke"])]
     Rm {
-        /// The id, as `eggsctl share ls` prints it
+        /// The id, as `eggsctl share ls` prints it, or a path to revoke all links to that path
         #[arg(value_name = "ID")]
         id: String,
     },
@@ -104,9 +104,7 @@ impl ShareArgs {
         let client = context.client().await?;
         match (&self.command, &path) {
             (Some(ShareCommand::Ls { json }), _) => list(context, client, *json).await,
-            (Some(ShareCommand::Rm { id }), _) => {
-                client.revoke_share_link(id).await.map_err(|error| failure(id, error))
-            }
+            (Some(ShareCommand::Rm { id }), _) => revoke(client, id).await,
             (None, Some(path)) => self.make(context, client, path).await,
             (None, None) => Err(CommandFailure::Usage("a path is expected".to_owned())),
         }
@@ -148,7 +146,7 @@ impl ShareArgs {
         ));
         if !is_url(&address) && eggs_proto::address::is_local(&address) {
             warn(
-                "only this machine can reach that address. Never point a tunnel at it, because anyone using the tunnel would be an admin: start the cluster with --links-listen, and use that port",
+                "only this machine can reach that address. Never point a tunnel at it, because anyone using the tunnel would be an admin: start the cluster with a port that serves only links, as in `eggsctl up --links-listen 127.0.0.1:8080`, and use that port",
             );
         }
         Ok(())
@@ -165,6 +163,25 @@ async fn dashboard_address(client: &Client) -> Outcome<String> {
     address.ok_or_else(|| {
         CommandFailure::Usage("the dashboard's address is not known: specify --address".to_owned())
     })
+}
+
+/// Revokes the link with the id `typed`, or all links to the path `typed`.
+async fn revoke(client: &Client, typed: &str) -> Outcome {
+    let Some(path) = typed_path(typed.as_ref()).ok().filter(|_| typed.contains(['/', '.'])) else {
+        return client.revoke_share_link(typed).await.map_err(|error| failure(typed, error));
+    };
+    let mut links = DirectoryPaths::new(client).of_share_links(client.share_links().await?).await?;
+    links.retain(|(link, _)| link.path == path.as_bytes());
+    if links.is_empty() {
+        return Err(CommandFailure::refused(
+            path,
+            "no link shows this path; `eggsctl share ls` lists the links",
+        ));
+    }
+    for (link, _) in links {
+        client.revoke_share_link(&link.id).await.about(&path)?;
+    }
+    Ok(())
 }
 
 async fn list(context: &CommandContext, client: &Client, json: JsonFlag) -> Outcome {

@@ -47,7 +47,7 @@ struct SnapshotCreate {
     #[command(flatten)]
     at: AtArg,
     /// Remove the snapshot after this time, or on this date: 7d, 12h, 2027-06-30
-    #[arg(long = "for", value_name = "TIME", value_parser = lifetime)]
+    #[arg(long = "for", visible_alias = "expires", value_name = "TIME", value_parser = lifetime)]
     lasts: Option<Duration>,
     /// Lock the snapshot for the time of --for: no login can remove it or purge its contents, not even an
     /// admin's. With --at NAME, this locks the existing snapshot NAME, or extends its lock

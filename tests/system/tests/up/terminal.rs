@@ -134,9 +134,21 @@ fn verbose_commands_list_their_files_without_changing_their_output() {
         ("undelete -v /t/f", &["restored /t", "restored /t/f"], ""),
         ("rm -v /t/f", &["removed /t/f"], ""),
         ("sync -v t eggs:/t", &["+ f"], "1 file (1 B) copied, 0 unchanged, 0 removed\n"),
+        ("mv -v /h /t/h", &["moved /h to /t/h"], ""),
+        ("sync -v --delete t eggs:/t", &["- h"], "0 files (0 B) copied, 1 unchanged, 1 removed\n"),
     ] {
         let outcome = ctl.run(words.split(' ')).code(0);
         assert_eq!((&outcome.complaints()[..], outcome.text().as_str()), (listed, output), "{words}");
     }
+    ctl.run(["rm", "/t/*"]).code(1).says(&["no such file", "add --glob", "1 path"]);
+    ctl.run(["mv", "/t/?", "/"]).code(1).says(&["no such file", "add --glob"]);
+
+    for path in ["/t", "/t/f", "/t/f"] {
+        drop(ctl.run(["share", path, "--expires", "1h"]).code(0));
+    }
+    ctl.ok("share rm /t/f");
+    let links = ctl.ok("share ls --json").json();
+    assert_eq!((links.as_array().unwrap().len(), links[0]["path"].as_str()), (1, Some("/t")));
+    ctl.refused("share rm /t/f", &["no link shows this path"]);
     up.stop();
 }
