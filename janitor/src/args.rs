@@ -53,19 +53,19 @@ pub struct Settings {
     #[arg(long, value_name = "MB", default_value_t = 0)]
     pub scrub_rate: u64,
 
-    /// A disk that is down for this long is removed: its blocks are rebuilt on others; 0s: only operators
-    /// remove disks
+    /// A disk that is down for this long is written off: its blocks are rebuilt on other disks. With 0s,
+    /// blocks are rebuilt only after `eggsctl disk remove`
     #[arg(long, value_name = "TIME", default_value = "15min", value_parser = duration)]
     pub lost_after: Duration,
 
-    /// Maximum number of disks that the janitor removes at the same time. If more are down, an operator must
-    /// decide. One host that is down with all of its disks counts as one disk, as long as most disks of the
-    /// cluster are up
+    /// Maximum number of disks that the janitor writes off at the same time. If more are down, an operator
+    /// must decide. One host that is down with all of its disks counts as one disk, as long as most disks of
+    /// the cluster are up
     #[arg(long, value_name = "N", default_value_t = Limits::default().disks)]
     pub lost_max: u32,
 
-    /// Maximum percentage of all disks, and of all hosts, that the janitor removes at the same time. Applies
-    /// if it allows more than --lost-max
+    /// Maximum percentage of all disks, and of all hosts, that the janitor writes off at the same time.
+    /// Applies if it allows more than --lost-max
     #[arg(long, value_name = "PERCENT", default_value_t = Limits::default().share_percent, value_parser = clap::value_parser!(u32).range(0..=100))]
     pub lost_share: u32,
 

@@ -22,7 +22,7 @@ hosts:
   count: 3
   # Only without the admission policy: confirms that the hosts from this number on are drained.
   drainedFrom: ""
-  # How many hosts keep each name: 1, 3 or 5. It cannot be changed later.
+  # The number of copies of the metadata in a new cluster: 1, 3 or 5. To raise it later, run `eggsctl shard set-replicas`.
   replicas: 3
   # required: one host on a node. preferred: hosts may share a node, and then they fail together.
   antiAffinity: required

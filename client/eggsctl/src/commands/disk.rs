@@ -67,12 +67,12 @@ enum DiskCommand {
     /// Drain working disks: they take no new blocks, and the janitor moves their blocks to other disks
     ///
     /// A block is copied before it is removed, and layouts adapt to the remaining drives. You can undo this
-    /// until you remove the disk. Example: eggsctl disk drain 0x00c0ffee00c0ffee --wait; later: eggsctl disk
+    /// until you run `disk forget`. Example: eggsctl disk drain 0x00c0ffee00c0ffee --wait; later: eggsctl disk
     /// drain 0x00c0ffee00c0ffee --undo
     Drain {
         #[command(flatten)]
         chosen: DiskSelectionArgs,
-        /// Put the disks back into use; blocks that were moved stay where they are
+        /// Put drained or removed disks back into use; blocks that were moved stay where they are
         #[arg(long, conflicts_with = "wait")]
         undo: bool,
         /// Wait until they are empty, indefinitely unless --timeout is given
@@ -82,9 +82,9 @@ enum DiskCommand {
     /// Remove disks that are permanently lost or cannot be trusted: their blocks are rebuilt on other disks
     ///
     /// The janitor automatically rebuilds the blocks of a disk that has been down for --lost-after, but uses
-    /// that disk again if it returns. A removed disk no longer counts towards redundancy and is never read
-    /// again, so use `disk drain` for a disk that works. Example: eggsctl disk remove 0x00c0ffee00c0ffee
-    /// --wait
+    /// that disk again if it returns. A removed disk no longer counts towards redundancy and is no longer
+    /// read, so use `disk drain` for a disk that works. `disk drain --undo` puts it back into use. Example:
+    /// eggsctl disk remove 0x00c0ffee00c0ffee --wait
     #[command(visible_aliases = ["rm", "decommission"])]
     Remove {
         #[command(flatten)]
