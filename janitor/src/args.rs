@@ -45,7 +45,7 @@ pub struct Settings {
     #[arg(long, value_name = "MIB", default_value_t = 256, value_parser = clap::value_parser!(u32).range(1..=65_536))]
     pub repair_memory: u32,
 
-    /// Period in which every block is checked once, such as 30days or 12h; 0s: never
+    /// Every block is checked at least once in this period, such as 30days or 12h; 0s turns checks off
     #[arg(long, value_name = "TIME", default_value = "30days", value_parser = period)]
     pub scrub_period: Duration,
 

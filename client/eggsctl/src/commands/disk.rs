@@ -53,7 +53,8 @@ enum DiskCommand {
         /// The old disk, by its id or its directory
         #[arg(value_name = "DISK")]
         old: String,
-        /// The directory of the new disk [default: the directory of the old disk, if that disk is lost]
+        /// The directory of the new disk; add :HDD for a hard disk [default: the directory and class of the old
+        /// disk, if that disk is lost]
         #[arg(value_name = "PATH[:CLASS]")]
         new: Option<eggs_setup::Disk>,
         /// Remove the old disk even if it is only unresponsive, or other disks are down too. Do not wait

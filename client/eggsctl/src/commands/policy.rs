@@ -46,7 +46,7 @@ enum PolicyCommand {
 
 /// Set policies on a directory
 ///
-/// The policies apply in the directory, and in subdirectories that have no policies of their own. Storage
+/// Each policy applies in the directory, and in all subdirectories that do not set it themselves. Storage
 /// policies affect new files only: existing files stay as they are until `eggsctl restripe PATH` rewrites
 /// them in the background.
 ///
@@ -55,30 +55,38 @@ enum PolicyCommand {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Policies, as `policy get` prints them (sizes are powers of 1024):
-  span=SIZE:LAYOUT,…     spans of up to SIZE are stored as LAYOUT: inline (in the metadata, up to 16K),
-                         mirrorN (N copies), D+P (D data and P parity blocks: any P may be lost; D 1 to 16, P 0 to 16).
-                         The last SIZE is what longer files are cut into, at most 100M; without it, 64M.
+  span=SIZE:LAYOUT,…     Pieces of files of up to SIZE are stored as LAYOUT: inline (in the
+                         metadata, up to 16K), mirrorN (N copies) or D+P (1 to 16 data blocks and
+                         0 to 16 parity blocks, of which any P may be lost). Longer files are cut
+                         into pieces of the last SIZE, which is 64M by default and at most 100M.
                          span=LAYOUT is short for span=4K:inline,64M:LAYOUT.
-  block=SIZE:CLASS,…     blocks of up to SIZE are on disks of CLASS: HDD, FLASH, CLASS4 …, or in the bucket: CLOUD. The last
-                         without SIZE.
-  stripe=SIZE            cells of about SIZE, 4K to 16M; each has its own checksum.
-  share=on|off           copies and new versions share unchanged bytes with their sources. Programs of 0.2.0 cannot read
-                         such files. On in new clusters, off in upgraded ones; only admins may set it.
-  durable=close|fsync    the default of `mount --durable` for this tree. Only admins may set it.
-  cloud=TIME             contents of this age are copied to the bucket; or never.
-  local=TIME             contents of this age leave the disks once they are copied, and younger ones if the disks are
-                         90 % full; or all. Spans under 1M stay.
-  spill=CLOUD|off        what finds no room on the disks is written to the bucket.
-  keep=TIME              deleted files and old versions are kept for TIME: 30d (days), 12h …; or all, or forever.
-  versions=N             at most N old versions of a name are kept, also within that time; or all.
-  daily=N weekly=N       one snapshot is made each day or week, and kept for N days or weeks.
-  locked=on|off          these snapshots are locked until they end: no login can remove them or purge what they have.
-  snapshot=30d,10v       the same as keep=30d versions=10.
-  versioning=on          replaced and deleted files stay as S3 versions, beyond keep and versions; or suspended.
-  noncurrent=TIME        those versions go TIME after they were replaced or deleted; or all. Turns versioning on.
-  expire=TIME            files of this age are deleted; or never. Their space returns after keep and noncurrent.
-  object-lock=on|TIME    versions can be locked until a date; uploads through S3 are locked for TIME. Turns versioning on.
-  Policies that are not named stay as they are. Everything is kept for an hour after it was deleted.
+  block=SIZE:CLASS,…     Blocks of up to SIZE are stored on disks of CLASS (HDD, FLASH, CLASS4 …),
+                         or in the cloud bucket (CLOUD). The last CLASS has no SIZE.
+  stripe=SIZE            Each cell of about SIZE (4K to 16M) has its own checksum.
+  share=on|off           Copies and new versions share unchanged bytes with their sources. Programs
+                         of 0.2.0 cannot read such files. It is on in new clusters and off in
+                         upgraded ones. Only admins may set it.
+  durable=close|fsync    The default of `mount --durable` for this tree. Only admins may set it.
+  cloud=TIME|never       Contents of this age are copied to the cloud bucket.
+  local=TIME|all         Contents of this age leave the disks once they are copied, and so do
+                         younger ones if the disks are 90 % full. Pieces under 1M stay.
+  spill=CLOUD|off        Data that does not fit on the disks is written to the cloud bucket.
+  keep=TIME|all          Deleted files and old versions are kept for TIME, such as 30d or 12h.
+                         The values all and forever keep them permanently.
+  versions=N|all         At most N old versions of a file are kept, even within that time.
+  daily=N weekly=N       A snapshot is made each day or week, and kept for N days or weeks.
+  locked=on|off          These snapshots are locked until they expire: no login can remove them or
+                         purge their contents.
+  snapshot=30d,10v       The same as keep=30d versions=10.
+  versioning=on          Replaced and deleted files stay as S3 versions, regardless of keep and
+                         versions. The other value is suspended.
+  noncurrent=TIME|all    S3 versions are removed TIME after they were replaced or deleted. This
+                         turns versioning on.
+  expire=TIME|never      Files of this age are deleted. Their space is freed when keep and
+                         noncurrent have passed.
+  object-lock=on|TIME    Versions can be locked until a date, and uploads through S3 are locked for
+                         TIME. This turns versioning on.
+  Policies that you do not name stay as they are. A deleted file is kept for at least an hour.
 
 Examples:
   eggsctl policy set /data keep=30d versions=100 daily=7 weekly=5
