@@ -17,6 +17,8 @@ use crate::service::HostService;
 use crate::settings::ServiceSettingsFile;
 use crate::{Error, Plan, Result, Setup, about, foreign, machine, secret};
 
+const FORGET_ATTEMPTS: u32 = 3;
+
 /// A folder or a bucket, with its storage class. The text form is `PATH:CLASS`, and a folder without a class
 /// is `FLASH`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -328,7 +330,21 @@ impl Setup<'_> {
         Ok(Wait::new(client, self.timeout).on_progress(&mut self.on_progress).until_empty(ids).await?)
     }
 
+    /// Takes empty disks off the list once they are down. A registry that has just become the leader lists
+    /// every disk as working for a moment, so a refused request is repeated after another wait.
     pub(crate) async fn forget(&mut self, client: &Client, ids: &[u64]) -> Result {
+        let mut attempts_left = FORGET_ATTEMPTS;
+        loop {
+            self.until_down_and_empty(client, ids).await?;
+            attempts_left -= 1;
+            match client.forget_block_services(ids).await {
+                Err(error) if attempts_left > 0 && !error.is_unreachable() => {}
+                outcome => return Ok(outcome?),
+            }
+        }
+    }
+
+    async fn until_down_and_empty(&mut self, client: &Client, ids: &[u64]) -> Result {
         let is_served = |info: &&pb::BlockServiceInfo| {
             ids.contains(&info.id) && info.flags & (flags::STALE | flags::LOST) == 0
         };
@@ -340,9 +356,7 @@ impl Setup<'_> {
         })
         .await?;
         // A janitor that has restarted with the disk service has to count the blocks again.
-        Wait::new(client, self.timeout).on_progress(&mut self.on_progress).until_empty(ids).await?;
-        client.forget_block_services(ids).await?;
-        Ok(())
+        Ok(Wait::new(client, self.timeout).on_progress(&mut self.on_progress).until_empty(ids).await?)
     }
 }
 
