@@ -30,8 +30,8 @@ export function ShareDialog({ path, at, onClose }: { path: string; at?: Instant;
         <Command line={location.origin + made.url} />
         {LOOPBACK.test(location.hostname) && (
           <p class="notice warn">
-            This address works only on this machine. For other people, the cluster must listen on an address that they can reach, and the
-            link must name that address.
+            This address works only on this machine. Never point a tunnel at it, because anyone using the tunnel would be an admin. To serve
+            links to other people, start the cluster with <code>--links-listen</code>, and use that port.
           </p>
         )}
         {made.password && (

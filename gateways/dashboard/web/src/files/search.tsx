@@ -78,8 +78,8 @@ function CurrentResults({ path, text, at }: Props) {
         {({ entries, complete }) => (
           <>
             <p role="status">
-              <b>{counted(entries.length, "result")}</b> for “{text}” in <bdi>{path === "/" ? "all files" : nameOf(path)}</bdi> and below.
-              {!complete && MORE}
+              <b>{counted(entries.length, "result")}</b> for “{text}” in{" "}
+              <bdi>{path === "/" ? "all files" : `${nameOf(path)} and below`}</bdi>.{!complete && MORE}
             </p>
             <Table
               label="Found"
