@@ -7,7 +7,7 @@ use eggs_trees::{ClusterPath, SourceNames, glob};
 
 use crate::context::failure;
 use crate::failure::{CommandFailure, Outcome};
-use crate::output::{Out, count};
+use crate::output::count;
 
 /// Splits `paths` into the sources and the destination, which is the last path.
 pub fn split<P>(paths: &[P]) -> Outcome<(&[P], &P)> {
@@ -34,14 +34,17 @@ pub async fn claim_name(names: &mut SourceNames, view: &View, source: &ClusterPa
     if found.is_directory() { Ok(()) } else { Err(conflict.into()) }
 }
 
-/// Names `--glob` after an operand has failed that would match other paths as a pattern.
-pub async fn suggest_glob(out: &Out, client: &Client, operand: &ClusterPath) {
+/// Adds a tip about `--glob` to the failure of an operand that would match other paths as a pattern.
+pub async fn suggest_glob<T>(client: &Client, operand: &ClusterPath, mut outcome: Outcome<T>) -> Outcome<T> {
     let operand = std::slice::from_ref(operand);
-    let Ok(matches) = glob::expand(&client.at(Time::ZERO), operand).await else { return };
-    if matches != operand {
+    if let Err(CommandFailure::Refused { reason, .. }) = &mut outcome
+        && let Ok(matches) = glob::expand(&client.at(Time::ZERO), operand).await
+        && matches != operand
+    {
         let paths = count(matches.len() as u64, "path", "paths");
-        out.remark(format_args!("note: add --glob to treat it as a pattern, which matches {paths}"));
+        *reason = format!("{reason}; add --glob to treat it as a pattern, which matches {paths}");
     }
+    outcome
 }
 
 /// Returns whether the sources go *into* the destination directory, rather than take the destination's name.

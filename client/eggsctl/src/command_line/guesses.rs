@@ -101,8 +101,9 @@ const OPTIONS: [(&[&str], &str, &str); 7] = [
 /// Subcommands that mean the same in every group that has one of them.
 const VERBS: [&[&str]; 3] = [&["add", "create", "new"], &["rm", "delete", "del"], &["get", "show", "info"]];
 /// The options of find(1) that `eggsctl find` spells differently.
-const FIND_OPTIONS: [(&str, &str); 5] = [
+const FIND_OPTIONS: [(&str, &str); 6] = [
     ("-name", "--name"),
+    ("-iname", "--iname"),
     ("-type", "--type"),
     ("-maxdepth", "--max-depth"),
     ("-print0", "-0"),
@@ -244,7 +245,7 @@ mod tests {
             ("upload -av a /", "put"),
             ("cp -af a eggs:/b", "cp"),
             ("sync -avzP a eggs:/b", "sync"),
-            ("find / -name a -type f -maxdepth 2", "find"),
+            ("find / -name a -iname b -type f -maxdepth 2", "find"),
             ("find / -size +1M -mtime -1 -print0", "find"),
             ("s3 key create ann", "s3"),
             ("snapshot delete a", "snapshot"),

@@ -64,9 +64,8 @@ impl MvArgs {
                 exposure::note(&context.out, client, to, &before).await;
                 noted = Some(source.parent());
             }
-            match context.out.note(moved)? {
-                Some(to) => context.out.list(format_args!("moved {source} to {to}")),
-                None => suggest_glob(&context.out, client, source).await,
+            if let Some(to) = context.out.note(suggest_glob(client, source, moved).await)? {
+                context.out.list(format_args!("moved {source} to {to}"));
             }
         }
         Ok(())

@@ -59,9 +59,12 @@ impl RmArgs {
             if self.interactive && !prompt::yes(&format!("eggsctl: rm: remove {path}?")).await? {
                 continue;
             }
-            if context.out.note(self.remove(&trees, path).await)?.is_none() && !self.unfinished {
-                suggest_glob(&context.out, trees.client(), path).await;
-            }
+            let removed = self.remove(&trees, path).await;
+            context.out.note(if self.unfinished {
+                removed
+            } else {
+                suggest_glob(trees.client(), path, removed).await
+            })?;
         }
         Ok(())
     }

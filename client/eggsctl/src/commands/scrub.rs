@@ -96,7 +96,13 @@ impl ScrubArgs {
                 }
             }
             let bad = count(bad_blocks, "bad block waits", "bad blocks wait");
-            context.out.line(format_args!("{bad} for repair"))
+            context.out.line(format_args!("{bad} for repair"))?;
+            if started.is_empty() && context.out.is_terminal() {
+                context.out.sentence(
+                    "Scrubs start automatically. To check all files now, run `eggsctl verify -r /`.",
+                )?;
+            }
+            Ok(())
         }
     }
 }

@@ -8,6 +8,9 @@ use eggs_tests::{Ctl, TOO_LONG, Up, bytes, scratch, until};
 fn shown(ctl: &Ctl, words: &str) -> String {
     let text = ctl.at_terminal(words, 80, "").text().replace("\r\n", "\n");
     assert!(text.lines().all(|line| line.chars().count() <= 80), "{text}");
+    // On a busy machine, a notice about the slow cluster may come first.
+    let after_notice = text.split_once("is slow or").and_then(|(_, rest)| rest.split_once(" s\n"));
+    let text = after_notice.map_or(text.as_str(), |(_, rest)| rest);
     let runs = text.as_bytes().chunk_by(|one, next| one.is_ascii_digit() == next.is_ascii_digit());
     let masked = runs.flat_map(|run| if run[0].is_ascii_digit() && run.len() > 1 { b"#" } else { run });
     String::from_utf8(masked.copied().collect()).unwrap()
