@@ -54,9 +54,9 @@ fn laptop(site: &Site) -> Machine {
 }
 
 /// Returns three hosts with three disks each, and the checksum of their file `/f`.
-fn three_hosts(site: &Site, options: &str) -> ([Machine; 3], String) {
+fn three_hosts(site: &Site) -> ([Machine; 3], String) {
     let hosts = [1, 2, 3].map(|number| site.machine(&format!("eggs{number}"), number));
-    for (host, join) in hosts[1..].iter().zip(hosts[0].init(options)) {
+    for (host, join) in hosts[1..].iter().zip(hosts[0].init(&format!("{DISKS} --one-process"))) {
         host.ok(&join);
     }
     let sum = hosts[0].store();
@@ -74,10 +74,12 @@ fn commands_in_the_guide_to_hosts_and_disks_work() {
     let site = Site::new();
     page.run(&laptop(&site), 1);
 
-    let ([mut first, second, third], sum) = three_hosts(&site, DISKS);
+    let ([mut first, second, third], sum) = three_hosts(&site);
     page.run(&second, 2);
     second.ok("systemctl start eggsfs.target && eggsctl status --wait --timeout 60s");
 
+    // One process for each host keeps four hosts within two cores.
+    page.replace("--disk", "--one-process --disk");
     let fourth = site.machine("eggs4", 4);
     let invitation = page.run(&first, 1);
     page.replace("LINE", invitation.trim());
@@ -102,7 +104,7 @@ fn commands_in_the_guide_to_hosts_and_disks_work() {
     drop((second, third, fourth));
 
     let site = Site::new();
-    let ([survivor, second, third], _) = three_hosts(&site, DISKS);
+    let ([survivor, second, third], _) = three_hosts(&site);
     survivor.ok("eggsctl rm /f && eggsctl purge /f --yes && echo small | eggsctl put - /small");
     drop((second, third));
     page.replace("sudo -u eggsfs", "runuser -u eggsfs --");
@@ -148,7 +150,7 @@ fn commands_in_the_guides_to_monitoring_and_troubleshooting_work() {
     page.replace("eggsctl bench  ", "eggsctl bench --size 4M --files 20");
     page.replace("--size 4G --files 20000", "--size 4M --files 20");
     laptop.ok("mkdir /srv/dir /srv/eggs && eggsctl mount /srv/dir");
-    page.run(&laptop, 6);
+    page.run(&laptop, 7);
     laptop.ok("umount /srv/dir /srv/eggs");
     page.finish();
 
@@ -226,7 +228,7 @@ fn commands_in_the_guide_to_mishaps_work() {
     let mut server = site.machine("server", 2);
     server.init("--replicas 1 --one-process --disk /srv/0:HDD /srv/1:HDD /srv/2:HDD");
     let sum = server.store();
-    server.ok("eggsctl backup now && systemctl stop eggsfs.target && cp /etc/eggsfs/secret /srv/secret");
+    server.ok("eggsctl backup now && systemctl stop eggsfs.target && cp /var/lib/eggsfs/secret /srv/secret");
     server.0.kill();
     let reinstalled = site.machine("server", 3);
     let [old, new] = ["2", "3"].map(|number| site.folder.path().join(number).join("srv"));
