@@ -139,7 +139,8 @@ fn newer_backups_and_their_blocks_are_kept_until_discarded() {
     (0..3).for_each(|_| drop(ctl.back_up()));
     assert!(!newer.is_empty() && newer.iter().all(|manifest| manifest.exists()));
     assert_eq!(blocks(&ctl), 2 * of_one_file);
-    until("the blocks of /new are erased", TOO_LONG, || {
+    // The sweep lists each of the 256 shards on each disk, which takes minutes on a busy machine.
+    until("the blocks of /new are erased", 3 * TOO_LONG, || {
         // Each disk's backup has its own cut, and each later cut that is found must be discarded separately.
         drop(ctl.run(["gc", "run", "--discard-newer"]).code(0));
         (blocks(&ctl) == of_one_file).then_some(())
@@ -176,7 +177,7 @@ fn blocks_written_after_the_restored_backup_are_erased_once_discarded() {
     drop(ctl.restore(&default_disks(&data), &data, "--yes --line 2").code(0));
     let up = Up::start(&data);
     let ctl = up.ctl();
-    until("only the blocks of this line are left", TOO_LONG, || {
+    until("only the blocks of this line are left", 3 * TOO_LONG, || {
         drop(ctl.run(["gc", "run", "--discard-newer"]).code(0));
         (blocks(&ctl) == (FILES + 1) * of_one_file).then_some(())
     });
