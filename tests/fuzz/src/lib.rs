@@ -26,7 +26,6 @@ mod leaf;
 mod policy_text;
 #[path = "../../../client/trees/src/sizes.rs"]
 mod sizes;
-#[expect(dead_code, reason = "the rest of the file parses nothing")]
 #[path = "../../../client/trees/src/times/durations.rs"]
 mod times;
 
