@@ -375,5 +375,5 @@ fn df_shows_the_block_limit_derived_from_index_memory() {
     let ctl = up.ctl();
     assert_eq!(ctl.ok("df --json").json()["disks"][0]["blocks_max"], 8192);
     let text = ctl.ok("df").text();
-    assert!(text.contains("block limit: ") && text.contains(" of 8192 are used"), "{text}");
+    assert!(text.contains("limit of blocks: ") && text.contains(" of 8192 are used"), "{text}");
 }

@@ -229,11 +229,8 @@ fn history_line(usage: &Usage, freed_by: Option<Time>, now: Time) -> String {
         }
         Some(_) => "it will be freed soon".to_owned(),
     };
-    let unless = if freed_by.is_some() {
-        ", unless a snapshot or a subdirectory's policy keeps it longer"
-    } else {
-        ""
-    };
+    let unless =
+        if freed_by.is_some() { ", unless a snapshot or a policy below keeps it longer" } else { "" };
     let about = if usage.is_history_estimated { "about " } else { "" };
     format!("{about}{} in {files}{snapshots}; {when}{unless}", size(usage.past_bytes))
 }
@@ -269,9 +266,7 @@ fn block_limit_line(disks: &[BlockServiceInfo]) -> Option<String> {
     let blocks = disk.blocks;
     let limit = disk.blocks_max;
     let id = BlockServiceId(disk.id);
-    Some(format!(
-        "\nblock limit: {blocks} of {limit} are used on {id}, the disk that is closest to its limit"
-    ))
+    Some(format!("\nlimit of blocks: {blocks} of {limit} are used on {id}, the disk that is nearest to it"))
 }
 
 #[cfg(test)]

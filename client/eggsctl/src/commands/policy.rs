@@ -295,7 +295,7 @@ fn age_notes(policies: &Policies, former: &[FormerPolicy]) -> impl Iterator<Item
     let ages = [
         ("expire", Lifetime::Expire.in_policies(policies), "deletes live files that were written"),
         ("noncurrent", Lifetime::Noncurrent.in_policies(policies), "removes the versions that were replaced"),
-        ("keep", keep_ns, "releases files that were deleted"),
+        ("keep", keep_ns, "lets go of what was deleted"),
     ];
     let now = times::now();
     ages.into_iter().filter_map(move |(name, age, what)| {

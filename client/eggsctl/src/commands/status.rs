@@ -142,7 +142,7 @@ fn text(status: &Report, map: &pb::ClusterMapReply, shuckle: &[String]) -> Strin
     lines.push(format!("replicas     {}", replicas(&status.groups, map)));
     let usable = status.disks_writable;
     let disks = map.block_services.iter().filter(|info| !eggs_proto::flags::is_bucket(info.flags)).count();
-    lines.push(format!("disks        {usable} of {disks} accept new blocks"));
+    lines.push(format!("disks        {usable} of {disks} take new blocks"));
     lines.join("\n")
 }
 
@@ -162,7 +162,7 @@ fn access_summary(counts: &pb::AccessCounts) -> String {
 fn replicas(groups: &GroupCounts, map: &pb::ClusterMapReply) -> String {
     let GroupCounts { total, settled, under_replicated, quorum_lost, .. } = groups;
     let mut text = format!(
-        "{} per group; {settled} of {total} groups have all replicas and a leader",
+        "{} of each; {settled} of {total} groups have all replicas and a leader",
         map.replicas.max(1)
     );
     for (what, groups) in [("under-replicated", under_replicated), ("quorum lost", quorum_lost)] {
@@ -220,8 +220,8 @@ mod tests {
              shards       256 of 256 served\n             b at b:5000: 0-255\n\
              coordinator  led by b at b:5000, 0 transactions in flight\n\
              registry     led by b at b:5000\n\
-             replicas     3 per group; 258 of 258 groups have all replicas and a leader\n\
-             disks        2 of 2 accept new blocks"
+             replicas     3 of each; 258 of 258 groups have all replicas and a leader\n\
+             disks        2 of 2 take new blocks"
         );
         map.access = Some(pb::Access { closed: true, ..pb::Access::default() });
         map.access_counts = Some(pb::AccessCounts { users: 3, invitations: 1, plain_connections: 0 });
@@ -236,7 +236,7 @@ mod tests {
         let mut full = map;
         full.block_services[0].available_bytes = 0;
         full.block_services[1].read_only = true;
-        assert!(text(&report(&full), &full, &[]).ends_with("disks        0 of 2 accept new blocks"));
+        assert!(text(&report(&full), &full, &[]).ends_with("disks        0 of 2 take new blocks"));
     }
 
     #[test]

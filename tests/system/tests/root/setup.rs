@@ -97,7 +97,7 @@ impl Machine {
         assert_eq!(self.ok("eggsctl verify /f >&2 && eggsctl cat /f | cksum"), sum);
         let status = self.ok("eggsctl status --wait --timeout 60s");
         assert!(
-            status.contains("closed: ") && status.contains(&format!("{disks} of {disks} accept new blocks")),
+            status.contains("closed: ") && status.contains(&format!("{disks} of {disks} take new blocks")),
             "{status}"
         );
     }

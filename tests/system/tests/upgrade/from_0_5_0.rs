@@ -146,19 +146,19 @@ fn piped_output_and_exit_codes_are_those_of_0_5_0() {
     ctl.ok("ln -s large /d/link");
     let commands = "ls /d; ls -lhR /; ls -l --deleted /d; ls --json /d; ls /d/none; ls relative; stat /d /d/large /d/link; \
         stat --json /d/large; tree; du -h; find /d --name large; cat /d/small; readlink /d/link; checksum /d/large; \
-        policy set /d keep=40d; policy get /d; cp -r /d/below /copy; mv /none /d; rm -fv /none; mkdir -pv /d; \
+        policy get /d; cp -r /d/below /copy; mv /none /d; rm -fv /none; mkdir -pv /d; \
         sync -n eggs:/d local; log --json /d/small";
     for words in commands.split("; ") {
         let [old, new] = [&old_ctl, &ctl].map(|ctl| ctl.run(words.split(' ')));
         assert_eq!((new.code, new.text()), (old.code, old.text()), "{words}");
     }
-    // The figures of these commands change by themselves, so only the first word of each line is compared.
-    for command in ["status", "df"] {
-        let first_words = |ctl: &Ctl| {
-            let text = ctl.ok(command).text();
-            text.lines().map(|line| line.split(' ').next().unwrap_or_default().to_owned()).collect::<Vec<_>>()
+    // The figures of these commands change by themselves, so only their words are compared.
+    for command in ["policy set /d keep=40d", "status", "df"] {
+        let words = |ctl: &Ctl| {
+            let text = ctl.ok(command).text().replace(|letter: char| letter.is_ascii_digit(), "");
+            text.split_whitespace().map(str::to_owned).collect::<Vec<_>>()
         };
-        until(command, TOO_LONG, || (first_words(&ctl) == first_words(&old_ctl)).then_some(()));
+        until(command, TOO_LONG, || (words(&ctl) == words(&old_ctl)).then_some(()));
     }
     up.stop();
 }
