@@ -26,6 +26,7 @@ mod leaf;
 mod policy_text;
 #[path = "../../../client/trees/src/sizes.rs"]
 mod sizes;
+#[cfg_attr(not(test), expect(dead_code, reason = "only the tests of the file use all of it"))]
 #[path = "../../../client/trees/src/times/durations.rs"]
 mod times;
 
