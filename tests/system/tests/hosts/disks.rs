@@ -258,7 +258,7 @@ fn the_folder_of_a_disk_that_is_not_mounted_is_left_alone() {
     fs::create_dir(&disk).unwrap();
     daemons.launch("blockd-a");
     until("it is missed", TOO_LONG, || {
-        health_reasons(&daemons).contains("disk-1 (it is not formatted, and disk 0x").then_some(())
+        health_reasons(&daemons).contains("disk-1 (it is not formatted, but disk 0x").then_some(())
     });
     assert!(
         health_reasons(&daemons).contains("is it mounted?")
@@ -307,7 +307,7 @@ fn the_folder_of_a_disk_that_is_not_mounted_is_left_alone() {
     remove_folder(&disk);
     let _running = start(&daemons);
     until("the third is missed", TOO_LONG, || {
-        health_reasons(&daemons).contains("there is no such directory, and disk").then_some(())
+        health_reasons(&daemons).contains("there is no such directory, but disk").then_some(())
     });
     assert!(!disk.exists());
 }
