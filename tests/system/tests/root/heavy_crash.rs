@@ -40,6 +40,9 @@ const LOG_BYTES: u64 = 256 << 20;
 const LOG_SHARE: u64 = 32;
 /// Under the load of these rounds, the log stays within this multiple of its limit at rest.
 const LOG_TIMES_MAX: u64 = 6;
+/// Minimum time for each batch when large directories fill the small disk. The log keeps its entries until the
+/// next backup, so a fast machine would otherwise fill that disk before the log can be purged twice.
+const BATCH_TIME_MIN: Duration = Duration::from_millis(250);
 /// Timeout for the load, long enough for any machine.
 const LOAD_MAX: Duration = Duration::from_secs(600);
 /// Timeout for verifying hundreds of thousands of files, long enough for any machine.
@@ -59,6 +62,7 @@ struct WriterProgress {
     writer: String,
     per_directory: u64,
     file_bytes: usize,
+    batch_time_min: Duration,
     acknowledged: AtomicU64,
 }
 
@@ -178,6 +182,8 @@ fn rounds(options: &[&str], name: &str, per_directory: u64, end: CrashKind) {
     let file_bytes = if end == CrashKind::PowerCut { SMALL_FILE_BYTES } else { FILE_BYTES };
     // Only the large-directory case needs a second purge to show that the log stays short.
     let purges = if !is_small_disk || per_directory == TOGETHER { PURGES } else { 1 };
+    let is_paced = is_small_disk && per_directory == TOGETHER;
+    let batch_time_min = if is_paced { BATCH_TIME_MIN } else { Duration::ZERO };
     seed();
     let mut chance = rng(name);
     let mut cluster = None;
@@ -202,6 +208,7 @@ fn rounds(options: &[&str], name: &str, per_directory: u64, end: CrashKind) {
                     writer,
                     per_directory,
                     file_bytes,
+                    batch_time_min,
                     ..WriterProgress::default()
                 });
                 written.push(Arc::clone(&mine));
@@ -265,6 +272,7 @@ fn cut_power(disk: &SlowDisk, data: &Path) {
 /// Fills the writer's own directories until the cluster is gone.
 async fn write(client: Client, written: Arc<WriterProgress>) {
     loop {
+        let next_batch_at = tokio::time::Instant::now() + written.batch_time_min;
         let first = written.acknowledged.load(Ordering::Relaxed);
         let path = written.directory(first);
         if first.is_multiple_of(written.per_directory) && client.mkdir(&path, None).await.is_err() {
@@ -278,6 +286,7 @@ async fn write(client: Client, written: Arc<WriterProgress>) {
             return;
         }
         written.acknowledged.fetch_add(FILES_PER_BATCH, Ordering::Relaxed);
+        tokio::time::sleep_until(next_batch_at).await;
     }
 }
 
