@@ -31,7 +31,7 @@ export function ShareDialog({ path, at, onClose }: { path: string; at?: Instant;
         {LOOPBACK.test(location.hostname) && (
           <p class="notice warn">
             This address works only on this machine. Never point a tunnel at it, because anyone using the tunnel would be an admin. To serve
-            links to other people, start the cluster with <code>--links-listen</code>, and use that port.
+            links to other people, start the cluster with the option --links-listen, and use that port.
           </p>
         )}
         {made.password && (
