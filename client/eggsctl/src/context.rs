@@ -320,15 +320,11 @@ impl CommandContext {
     async fn waiting_message(shuckle: &[String], timeout: Duration) -> String {
         let addresses = shuckle.join(", ");
         let seconds = timeout.as_secs_f64();
-        let advice = match presence(shuckle).await {
-            Presence::Listening => {
-                return format!(
-                    "the cluster at {addresses} is slow or still starting, trying for {seconds} s"
-                );
-            }
-            Presence::Absent => "; is it running? `eggsctl up` starts one",
-            Presence::Unknown => "",
-        };
+        if presence(shuckle).await == Presence::Listening {
+            return format!("the cluster at {addresses} is slow or still starting, trying for {seconds} s");
+        }
+        let is_here = shuckle.iter().all(|address| is_local(address));
+        let advice = if is_here { "; is it running? `eggsctl up` starts one" } else { "" };
         format!("no cluster answers at {addresses} yet, trying for {seconds} s{advice}")
     }
 
