@@ -65,6 +65,9 @@ fn photo() -> Vec<u8> {
 /// Saves the files `photo` and `last` while the cluster is frozen, and kills the mount. Their contents are then
 /// only in the journal. Returns the path of their directory below the root.
 fn leave_journal(up: &mut Up, folder: &Path, options: &[&str]) -> String {
+    let journals =
+        || fs::read_dir(journal_directory(folder)).into_iter().flatten().map(|entry| entry.unwrap().path());
+    let earlier: Vec<PathBuf> = journals().collect();
     // On a busy machine, the hold may end before both files are saved.
     for _ in 0..20 {
         let top = format!("d/{}", up.ctl().names("/d").len());
@@ -88,7 +91,9 @@ fn leave_journal(up: &mut Up, folder: &Path, options: &[&str]) -> String {
         if saving.join().unwrap().is_ok() {
             return top;
         }
-        let _ = fs::remove_dir_all(journal_directory(folder));
+        for journal in journals().filter(|journal| !earlier.contains(journal)) {
+            fs::remove_file(journal).unwrap();
+        }
     }
     panic!("the mount never acknowledged a file without the cluster");
 }
