@@ -1,6 +1,7 @@
 //! Handles requests for the `backup` folder of a disk or a bucket. `rpc` accepts them only from daemons.
 //!
-//! A failure here is reported to the janitor, and never counts against the disk's health.
+//! Every failure is reported to the janitor. It counts against the disk's health only if the drive itself has
+//! failed a write (BL-16), so that a problem with this one folder does not stop the writing of blocks.
 
 use std::time::Instant;
 
@@ -9,6 +10,7 @@ use eggs_backup_core::files::{BackupFileName, FILE_BYTES_MAX};
 use eggs_backup_core::place::DELETE_MAX;
 use eggs_proto::pb::backup_files_request::Op;
 use eggs_proto::{BlockError, pb};
+use rustix::io::Errno;
 
 use crate::bucket::BucketBlockService;
 use crate::disk::Refusal;
@@ -87,17 +89,23 @@ impl Service {
                 self.acquire_read_slot(&disk).await?
             }
         };
-        let what = || format!("disk {}", disk.path().display());
-        let prefix = what();
+        let what = format!("disk {}", disk.path().display());
+        let prefix = what.clone();
         let task = tokio::task::spawn_blocking(move || {
             let _slot = slot;
+            let is_put = matches!(request, ValidatedBackupRequest::Put(..));
             on_disk(&store, request).map_err(|error| match error {
                 StoreError::Refused(code) => Refusal::new(code, prefix),
+                error if is_put && is_drive_failure(&error) => disk.write_fault(&error),
                 error => Refusal::new(error.code(), format!("{prefix}: {error}")),
             })
         });
-        outcome(task, Instant::now() + TRANSFER_MAX, what).await
+        outcome(task, Instant::now() + TRANSFER_MAX, || what.clone()).await
     }
+}
+
+fn is_drive_failure(error: &StoreError) -> bool {
+    matches!(error, StoreError::Io { source, .. } if Errno::from_io_error(source) == Some(Errno::IO))
 }
 
 fn on_disk(store: &Store, request: ValidatedBackupRequest) -> Result<pb::BackupFilesReply, StoreError> {

@@ -135,7 +135,7 @@ async fn backup_requests_require_a_daemon_access_token_and_valid_names() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_failed_put_leaves_nothing_and_does_not_count_against_the_disk() {
+async fn a_failed_put_leaves_nothing_and_counts_against_the_disk_only_if_the_drive_failed() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("disk");
     let faults = Arc::new(Faults::default());
@@ -151,18 +151,25 @@ async fn a_failed_put_leaves_nothing_and_does_not_count_against_the_disk() {
             times: 1,
         }]);
     };
-    for (on, error, code) in
-        [(Doing::Write, Errno::NOSPC, BlockError::NoSpace), (Doing::Sync, Errno::IO, BlockError::Io)]
-    {
+    for (on, error, code, io_errors) in [
+        (Doing::Write, Errno::NOSPC, BlockError::NoSpace, 0),
+        (Doing::Write, Errno::ACCESS, BlockError::Io, 0),
+        (Doing::Sync, Errno::IO, BlockError::Io, 1),
+    ] {
         fail(on, error);
         assert_eq!(ask(&daemon, put(&name(1), &bytes)).await, Err(code));
         assert_eq!(files_in(&path), 0);
+        let report = report(&daemon);
+        assert_eq!(report.io_errors, io_errors, "{error}");
+        // A successful test write clears the error, and counts it as overcome.
+        let was_marked = !report.write_error.is_empty() || report.io_errors_overcome > 0;
+        assert_eq!(was_marked, io_errors > 0, "{error}");
     }
     ask(&daemon, put(&name(1), &bytes)).await.unwrap();
     fail(Doing::Read, Errno::IO);
     assert_eq!(ask(&daemon, Op::Get(name(1))).await, Err(BlockError::Corrupt));
     let report = report(&daemon);
-    assert_eq!((report.problem.as_str(), report.io_errors, report.backup_bytes), ("", 0, 100_000));
+    assert_eq!((report.problem.as_str(), report.io_errors, report.backup_bytes), ("", 1, 100_000));
 
     // A vanished disk must not look like a disk without backups.
     fs::remove_dir_all(&path).unwrap();
