@@ -7,6 +7,7 @@ use std::time::Duration;
 use eggs_client::{Census, Client, ClientError, Entry, Usage, View};
 use parking_lot::Mutex;
 
+use crate::deleted_path::{deleted_directories, is_absent};
 use crate::options::options;
 use crate::pages::{self, PageVisitor, PagedDirectory};
 use crate::path::stat_behind_links;
@@ -47,6 +48,9 @@ impl Trees {
     /// counts as itself. For a directory above the user's grants, only the granted parts below it are
     /// counted.
     ///
+    /// With [`TotalsOptions::with_deleted`], `path` may name a deleted directory. If several had that path, each
+    /// is reported, and the totals of the last one are returned.
+    ///
     /// Reports [`Event::Summed`] for each directory after its subdirectories.
     pub fn totals<'a>(
         &'a self,
@@ -58,26 +62,30 @@ impl Trees {
             let run = OperationRun::new(self);
             let totals = Arc::<Mutex<Totals>>::default();
             let result = async {
-                let found = stat_behind_links(view, path).await?;
+                let is_now = view.time().is_unset();
+                let found = match stat_behind_links(view, path).await {
+                    Err(error) if is_now && options.with_deleted && is_absent(error.refusal()) => {
+                        let deleted = deleted_directories(view.client(), path).await.about(path)?;
+                        if deleted.is_empty() {
+                            return Err(error);
+                        }
+                        for inode in deleted {
+                            let state = Totals { is_deleted: true, ..Totals::default() };
+                            let root = PagedDirectory::root(inode, path.into(), state);
+                            self.current_totals(view, root, options, &run, &totals).await?;
+                        }
+                        return Ok(());
+                    }
+                    found => found?,
+                };
                 let path = TreePath::from(path);
                 if !found.is_directory() {
                     totals.lock().count(found.inode, Some(&found));
                     return run.report(Event::Summed { path: &path, totals: *totals.lock() });
                 }
-                if view.time().is_unset() {
-                    let census = options.census(view.client()).await.about(&path)?;
-                    let usage = census.visible_usage(found.inode).await.about(&path)?;
-                    let mut history = HistorySpace::default();
-                    if options.with_deleted {
-                        let thoroughness =
-                            if options.exact { Thoroughness::Exact } else { Thoroughness::Quick };
-                        history = self.history_space(&census, found.inode, usage, thoroughness).await?;
-                    }
-                    let usage = history.applied_to(found.inode, usage);
-                    *totals.lock() = Totals::of(usage);
-                    let visitor = ReadTree { run: run.clone(), census, history, options: options.clone() };
-                    let root = PagedDirectory::root(found.inode, path, Totals::of(usage));
-                    return walk::visit(Arc::new(visitor), vec![root], &run).await;
+                if is_now {
+                    let root = PagedDirectory::root(found.inode, path, Totals::default());
+                    return self.current_totals(view, root, options, &run, &totals).await;
                 }
                 let visitor = SumTree { run: run.clone(), report_depth: options.report_depth };
                 let root = PagedDirectory::root(
@@ -89,6 +97,30 @@ impl Trees {
             };
             run.finish(result.await, *totals.lock())
         })
+    }
+
+    /// Reports the totals that the cluster maintains for the tree at `root`, and stores those of `root` in
+    /// `totals`.
+    async fn current_totals(
+        &self,
+        view: &View,
+        mut root: PagedDirectory<Totals>,
+        options: &TotalsOptions,
+        run: &OperationRun,
+        totals: &Mutex<Totals>,
+    ) -> Result {
+        let census = options.census(view.client()).await.about(&root.path)?;
+        let usage = census.visible_usage(root.inode).await.about(&root.path)?;
+        let mut history = HistorySpace::default();
+        if options.with_deleted {
+            let thoroughness = if options.exact { Thoroughness::Exact } else { Thoroughness::Quick };
+            history = self.history_space(&census, root.inode, usage, thoroughness).await?;
+        }
+        let usage = history.applied_to(root.inode, usage);
+        root.state = Totals { is_deleted: root.state.is_deleted, ..Totals::of(usage) };
+        *totals.lock() = root.state;
+        let visitor = ReadTree { run: run.clone(), census, history, options: options.clone() };
+        walk::visit(Arc::new(visitor), vec![root], run).await
     }
 }
 

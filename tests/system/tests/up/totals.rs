@@ -246,6 +246,7 @@ fn space_used_by_history_is_reported_with_what_frees_it() {
     put(&ctl, "/run/old/log", 10);
     ctl.ok("rm -r /run/old");
     assert!(ctl.ok("du --past /run").text().contains("\n0\t10\t0\t/run/old (deleted)\n"));
+    assert!(ctl.ok("du --past /run/old").text().ends_with("\n0\t10\t0\t/run/old (deleted)\n"));
 
     put(&ctl, "/tmp/kept", 100_000);
     ctl.ok("mv /tmp/kept /run/kept");
