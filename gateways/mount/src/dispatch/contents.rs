@@ -19,6 +19,11 @@ use crate::dispatch::{RunningMount, WRITE_TIMEOUT};
 use crate::kernel::Responder;
 use crate::write::file::WritableFile;
 
+/// How long the reply to a read that begins after the end of a file waits for the read of the file's last page.
+const READ_AFTER_END_DELAY: Duration = Duration::from_millis(20);
+/// How often that reply waits again because other reads of the file are in progress.
+const READ_AFTER_END_DELAYS_MAX: usize = 50;
+
 impl RunningMount {
     /// Handles a request about the contents of a file that is open under a handle.
     pub fn ask_file(self: &Arc<Self>, open: (NodeId, HandleId), request: FileRequest, responder: Responder) {
@@ -65,7 +70,13 @@ impl RunningMount {
             // Get the path now, because the file may have lost its name by the time of the answer.
             let path = stores.then(|| mount.path(node));
             let answer = match request {
-                FileRequest::Read { offset, length } => file.read(offset, length).await.map(Reply::Data),
+                FileRequest::Read { offset, length } => {
+                    let read = file.read(offset, length).await;
+                    if read.as_ref().is_ok_and(Bytes::is_empty) {
+                        mount.delay_empty_reply(id, node, offset).await;
+                    }
+                    read.map(Reply::Data)
+                }
                 FileRequest::Write { offset, data, kind, removes_setid } => {
                     // The length fits in 32 bits, because the kernel sends at most 1 MiB at a time.
                     let length = data.len() as u32;
@@ -128,6 +139,24 @@ impl RunningMount {
         });
     }
 
+    /// Delays the empty reply to a read at `offset`, if that is after the end of the file.
+    ///
+    /// The kernel takes the end of a short read as the file's new size, and then ignores the ends of the reads that
+    /// were in progress. If it ignored the read of the last page, `splice` would return zeros up to `offset`.
+    async fn delay_empty_reply(&self, id: RequestId, node: NodeId, offset: u64) {
+        if offset <= self.names().size(node) {
+            return;
+        }
+        self.waiting.note_delayed(id);
+        tokio::time::sleep(READ_AFTER_END_DELAY).await;
+        for _ in 0..READ_AFTER_END_DELAYS_MAX {
+            if !self.waiting.has_undelayed_read(node) {
+                break;
+            }
+            tokio::time::sleep(READ_AFTER_END_DELAY).await;
+        }
+    }
+
     /// Answers a waiting request, unless it has already been answered.
     pub fn respond(&self, id: RequestId, answer: Result<Reply, Errno>) {
         if let Some(waiter) = self.waiting.take(id) {
@@ -173,6 +202,9 @@ impl RunningMount {
                             file.read(&mount.files.budget, wide_bytes, offset, length as usize).await
                         }
                     };
+                    if read.as_ref().is_ok_and(|chunks| chunks.iter().all(Bytes::is_empty)) {
+                        mount.delay_empty_reply(id, node, offset).await;
+                    }
                     match read {
                         Ok(chunks) => return mount.respond_with_chunks(id, &chunks),
                         Err(error) => Err(error),

@@ -18,6 +18,8 @@ pub(crate) struct PendingKernelRequest {
     pub what: &'static str,
     pub node: Option<NodeId>,
     until: Instant,
+    /// Whether the reply is ready, and only waits for other reads.
+    is_delayed: bool,
 }
 
 /// All waiting requests, in arrival order.
@@ -36,7 +38,13 @@ impl PendingKernelRequests {
         (what, node): (&'static str, Option<NodeId>),
         patience: Duration,
     ) {
-        let waiter = PendingKernelRequest { responder, what, node, until: Instant::now() + patience };
+        let waiter = PendingKernelRequest {
+            responder,
+            what,
+            node,
+            until: Instant::now() + patience,
+            is_delayed: false,
+        };
         let mut waiters = self.waiters.lock();
         let was_empty = waiters.is_empty();
         waiters.insert(id, waiter);
@@ -51,6 +59,19 @@ impl PendingKernelRequests {
         if let Some(waiter) = self.waiters.lock().get_mut(&id) {
             waiter.until = Instant::now() + patience;
         }
+    }
+
+    pub fn note_delayed(&self, id: RequestId) {
+        if let Some(waiter) = self.waiters.lock().get_mut(&id) {
+            waiter.is_delayed = true;
+        }
+    }
+
+    pub fn has_undelayed_read(&self, node: NodeId) -> bool {
+        let waiters = self.waiters.lock();
+        waiters
+            .values()
+            .any(|waiter| waiter.node == Some(node) && waiter.what == "read" && !waiter.is_delayed)
     }
 
     /// Removes a request in order to answer it. Returns `None` if it has already been answered.

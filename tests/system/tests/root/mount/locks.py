@@ -378,6 +378,20 @@ def ways_to_read(one, other):
                     wrong.append((name, len(found)))
                 os.close(fd)
     assert not wrong, wrong
+    shortened_files(one, other)
+
+
+def shortened_files(one, other):
+    """The kernel reads a page after the new end and the last page at once, and learns the size from the replies."""
+    for attempt in range(200):
+        name = f"shortened-{attempt}"
+        save(f"{other}/{name}", "o" * 10_000)
+        fd = os.open(f"{one}/{name}", os.O_RDONLY)
+        save(f"{other}/{name}", "n" * 5_000)
+        fcntl.flock(fd, LOCK_EX)
+        found = by_sendfile(fd, one, 5_000)
+        assert found == b"n" * 5_000, (attempt, len(found))
+        os.close(fd)
 
 
 def signals(one):
