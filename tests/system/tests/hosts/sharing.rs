@@ -249,6 +249,7 @@ fn work_of_a_hung_janitor_is_taken_over_before_disks_are_reported_empty() {
     assert!(!cluster.disks_of("blockd-b").iter().all(is_empty), "JA-11");
     cluster.daemons.process("janitor-slow").signal(Signal::STOP);
     assert!(cluster.blocks_on("blockd-b") > 0, "it hangs in the middle");
+    // If the janitor hangs just after it has replaced a block, the others wait 150 s for its unfinished file.
     cluster.until_empty("blockd-b", 2 * TOO_LONG);
     cluster.until_shared_by(2);
     cluster.daemons.process("janitor-slow").signal(Signal::CONT);
