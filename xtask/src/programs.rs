@@ -27,7 +27,8 @@ impl ForwardedArgs {
     }
 }
 
-/// The profile with the checks of a development build, and enough optimisation for the simulation.
+/// The profile with the checks of a development build, and enough optimisation for the simulation and the full
+/// suite.
 pub const SEARCH: &str = "search";
 /// The packages that `cargo run` builds.
 pub const FIRST: &[&str] = &["eggsctl"];
@@ -78,7 +79,12 @@ pub fn simulation(release: bool) -> Result<PathBuf> {
 
 /// Returns the path of a built program in the target directory.
 pub fn binary(profile: &str, name: &str) -> Result<PathBuf> {
+    Ok(folder(profile)?.join(name))
+}
+
+/// Returns the folder of a profile's programs in the target directory.
+pub fn folder(profile: &str) -> Result<PathBuf> {
     let own = std::env::current_exe().context("cannot find the path of this program")?;
     let target = own.parent().and_then(|profile| profile.parent()).context("no target directory")?;
-    Ok(target.join(profile).join(name))
+    Ok(target.join(profile))
 }

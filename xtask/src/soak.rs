@@ -49,7 +49,8 @@ impl Soak {
         let mut journal = self.open_journal()?;
         let long = LongTests::read()?;
         let suite =
-            Suite::prepare_only(self.profile, &[needs::OF_SUITE, needs::OF_SOAK], plan::targets(&long))?;
+            Suite::prepare_only(self.profile, &[needs::OF_SUITE, needs::OF_SOAK], plan::targets(&long))?
+                .with_optimised_programs()?;
         let on_kernel = self.kernel_tests.clone().unwrap_or_else(|| kernel::filter(&suite, &long));
         let jobs = plan::jobs(&suite, &long, &on_kernel)?;
         let chosen = jobs.iter().filter(|job| self.includes(job.stage)).collect::<Vec<_>>();

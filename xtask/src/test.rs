@@ -59,7 +59,7 @@ impl Test {
             return self.run_named(name);
         }
         if let Some(slice) = self.slice.or(self.upgrade.then_some(Slice::UPGRADE)) {
-            let suite = Suite::prepare(self.profile, &[needs::OF_SUITE])?;
+            let suite = Suite::prepare(self.profile, &[needs::OF_SUITE])?.with_optimised_programs()?;
             let outcome = run_slice(&suite, &LongTests::read()?, slice);
             return outcome.and(suite.report_missing());
         }
@@ -87,7 +87,7 @@ impl Test {
         let choice =
             format!("this commit takes {slice} of the long tests; to replay it: {}", slice.command());
         eprintln!("{choice}");
-        let suite = Suite::prepare(self.profile, &[needs::OF_SUITE])?;
+        let suite = Suite::prepare(self.profile, &[needs::OF_SUITE])?.with_optimised_programs()?;
         let regular = format!("(all() - {UPGRADES} - {} - {})", suite.ignored(), long.filter());
         let mut filter = regular.clone();
         // nextest runs no doc tests.

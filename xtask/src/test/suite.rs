@@ -1,5 +1,8 @@
 //! One build of the programs and tests, and runs of nextest on it.
 //!
+//! The tests are development builds. Most of their time goes into the programs that they start, so those are
+//! built again in the profile `search`, except for tests that were selected by name.
+//!
 //! In a package of the quick tier, `#[ignore]` leaves a test to the full suite. In other packages, it leaves
 //! the test to the soak.
 
@@ -23,6 +26,18 @@ const DISK_BYTES: (&str, &str) = ("EGGS_TEST_DISK_BYTES", "8589934592");
 /// The test programs that are too slow without optimisation, each with its package. They are built again in
 /// the profile `search`.
 const SEARCHES: [(&str, &str); 2] = [("eggs-simulation", "seeds"), ("eggs-crossdir-core", "transactions")];
+/// The packages of the programs that tests start.
+const PROGRAMS: [&str; 9] = [
+    "eggsctl",
+    "eggs-blockd",
+    "eggs-crossdir",
+    "eggs-csi",
+    "eggs-embedded",
+    "eggs-janitor",
+    "eggs-s3",
+    "eggs-shard",
+    "eggs-shuckle",
+];
 
 // Which build is tested. Clap would show a doc comment as the help of each command that has this option.
 #[derive(Debug, Default, Clone, Copy, Args)]
@@ -58,6 +73,8 @@ pub struct Suite {
     profile: Profile,
     /// The options of cargo that select the test programs.
     targets: Vec<String>,
+    /// The folder of the programs that the tests start, unless they are those of `profile`.
+    programs: Option<PathBuf>,
     missing: Vec<Missing>,
     /// The filter for the tests that `cargo test` runs.
     quick: String,
@@ -80,7 +97,8 @@ impl Suite {
         run(build)?;
 
         let missing = needs::probe(needs.iter().copied().flatten())?;
-        let mut suite = Suite { profile, targets, missing, quick: String::new(), ignored: String::new() };
+        let mut suite =
+            Suite { profile, targets, programs: None, missing, quick: String::new(), ignored: String::new() };
         let tests = suite.list("all()")?;
         let packages = quick::packages()?;
         let ignored = |is_quick: bool| {
@@ -91,6 +109,17 @@ impl Suite {
         suite.quick = format!("(package(/^({})$/) - {})", packages.join("|"), ignored(true));
         suite.ignored = ignored(false);
         Ok(suite)
+    }
+
+    /// Builds optimised programs, and makes the tests start those. A release build has them already.
+    pub fn with_optimised_programs(mut self) -> Result<Suite> {
+        if !self.profile.release {
+            let mut build = cargo_without_lints(&["build", "--profile", programs::SEARCH, "--bins"]);
+            select_optimised(&mut build);
+            run(build)?;
+            self.programs = Some(programs::folder(programs::SEARCH)?);
+        }
+        Ok(self)
     }
 
     pub fn profile(&self) -> Profile {
@@ -201,6 +230,7 @@ impl Suite {
     fn nextest(&self, action: &str) -> Command {
         let mut command = self.profile.cargo(&["nextest", action, "--workspace"]);
         command.args(&self.targets);
+        command.envs(self.programs.iter().map(|folder| ("EGGS_BIN_DIR", folder)));
         command
     }
 
@@ -208,12 +238,18 @@ impl Suite {
         if self.profile.release {
             return self.nextest("run");
         }
-        let mut command =
-            cargo_without_lints(&["nextest", "run", "--locked", "--cargo-profile", programs::SEARCH]);
-        command
-            .args(SEARCHES.iter().flat_map(|&(package, program)| ["--package", package, "--test", program]));
+        let mut command = cargo_without_lints(&["nextest", "run", "--cargo-profile", programs::SEARCH]);
+        select_optimised(&mut command);
         command
     }
+}
+
+/// Selects the packages and test programs of the profile `search`. Every command selects the same ones, because
+/// cargo would otherwise compile some libraries again with other features.
+fn select_optimised(cargo: &mut Command) {
+    cargo.arg("--locked");
+    cargo.args(PROGRAMS.iter().flat_map(|&package| ["--package", package]));
+    cargo.args(SEARCHES.iter().flat_map(|&(package, program)| ["--package", package, "--test", program]));
 }
 
 /// Makes nextest run the tests of `filter`, and print an event for each result.
