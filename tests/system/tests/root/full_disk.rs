@@ -168,6 +168,11 @@ fn fill_and_purge(is_shared: bool) {
         let trees = fill(&ctl(&up), round, least, most);
         fitted.push(trees);
         assert!(trees >= least, "trees that fitted each time: {fitted:?}");
+        // On a fast machine, the trees are written before any snapshot or backup has them. A purge would then free
+        // less than the stores need.
+        for more in (0..).take_while(|_| is_shared && disk.free() > room / 2) {
+            ctl(&up).ok(&format!("put -r tree /{round}/more-{more}"));
+        }
         if kills {
             up.kill();
             if is_shared {
