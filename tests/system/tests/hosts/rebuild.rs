@@ -91,6 +91,14 @@ async fn hashes(client: &Client) -> Vec<Vec<u8>> {
     states.into_iter().map(|state| state.status.unwrap().state_hash.to_vec()).collect()
 }
 
+/// Call this immediately after a restart, before the janitor has begun any background work.
+async fn assert_same_hashes(client: &Client, expected: &[Vec<u8>], what: &str) {
+    let found = hashes(client).await;
+    let different: Vec<usize> =
+        (0..expected.len()).filter(|&shard| found[shard] != expected[shard]).collect();
+    assert!(different.is_empty(), "{what}: the state hashes of the shards {different:?} differ");
+}
+
 /// Performs every kind of change.
 async fn work(client: &Client, round: u64) {
     let options = CreateOptions::default();
@@ -149,12 +157,12 @@ fn rebuilt(kill: bool, rounds: &[(Damage, &[&str])]) {
         up = Up::start_with(&data, NO_PERIODIC_WORK);
         runtime.block_on(async {
             let client = up.client().await;
+            assert_same_hashes(&client, &hashes_before, &what).await;
             let after = everything(&client).await;
             assert_eq!(after.len(), before.len(), "{what}");
             for (name, entry) in &before {
                 assert_eq!(after.get(name), Some(entry), "{what}: {name}");
             }
-            assert!(hashes(&client).await == hashes_before, "{what}: the state hashes differ");
         });
         assert_eq!(up.ctl().ok("status --json --check").json()["cluster_id"], cluster);
         up.ctl().assert_clean();
@@ -258,8 +266,8 @@ fn state_is_rebuilt_from_a_snapshot_and_the_later_log() {
         up = Up::start_with(&data, NO_PERIODIC_WORK);
         runtime.block_on(async {
             let client = up.client().await;
+            assert_same_hashes(&client, &hashes_before, &format!("round {round}")).await;
             assert!(everything(&client).await == before);
-            assert!(hashes(&client).await == hashes_before);
         });
         up.ctl().assert_clean();
     }
