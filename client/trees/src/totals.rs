@@ -99,8 +99,8 @@ impl Trees {
         })
     }
 
-    /// Reports the totals that the cluster maintains for the tree at `root`, and stores those of `root` in
-    /// `totals`.
+    /// Reads the current totals of `root` and its subdirectories from the cluster, and reports each of them.
+    /// The parameter `totals` receives the figures of `root` itself.
     async fn current_totals(
         &self,
         view: &View,
