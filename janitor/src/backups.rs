@@ -179,6 +179,7 @@ async fn check_if_asked(
     context: &JanitorContext,
     id: BlockServiceId,
     writer: &mut BackupWriter<ServedPlace>,
+    keep: CutRetention,
     map: &pb::ClusterMapReply,
 ) -> Result<(), BackupError> {
     let Some(settings) = &map.backup_settings else { return Ok(()) };
@@ -194,6 +195,8 @@ async fn check_if_asked(
     match Box::pin(checked).await {
         Err(BackupError::Damaged(why)) => {
             tracing::warn!(place = %id, why, "replacing a damaged backup");
+            // The scrub may have deleted the manifest that the writer would continue from.
+            *writer = Box::pin(open(context, id, keep)).await?;
             writer.distrust_before(Time::MAX, context);
             Ok(())
         }

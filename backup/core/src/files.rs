@@ -20,6 +20,9 @@ use crate::error::BackupError;
 pub const FILE_BYTES_MAX: usize = BODY_BYTES_MAX + HEADER_BYTES + blake3::OUT_LEN;
 pub(crate) const BODY_BYTES_MAX: usize = 4 << 20;
 
+/// No writer reaches this number. Files with higher numbers are ignored, so that the next number cannot overflow.
+pub const NUMBER_MAX: u64 = u64::MAX / 2;
+
 const MAGIC: &[u8; 8] = b"EGGSBKUP";
 const FORMAT: u32 = 1;
 const HEADER_BYTES: usize = MAGIC.len() + 4;
@@ -43,7 +46,7 @@ impl BackupFileName {
             },
             _ => return None,
         };
-        (name.to_string() == text).then_some(name)
+        (name.number() <= NUMBER_MAX && name.to_string() == text).then_some(name)
     }
 
     /// Returns the number of the manifest for which the file was written.
@@ -136,6 +139,7 @@ mod tests {
         {
             assert_eq!(BackupFileName::parse(text), None, "{text}");
         }
+        assert_eq!(BackupFileName::parse(&BackupFileName::Manifest(u64::MAX).to_string()), None);
     }
 
     #[test]

@@ -21,6 +21,7 @@
 //! - **BK-3** The newest manifest of a place references only durable files, which contain each group's
 //!   entries without gaps. This holds even while two janitors write to the place. If one janitor has cleared
 //!   a place, the other may add a manifest whose files are missing, but no restore uses such a manifest.
+//!   It never adds a complete manifest that hides a newer backup.
 //! - **BK-4** No id is allocated twice, not even by two restores of the same backup.
 //! - **BK-5** The old cluster changes nothing on a disk or in a bucket that a restore has taken over.
 //! - **BK-6** A bucket that is a place contains every byte of the files as of the instant up to which its

@@ -7,10 +7,16 @@
 //! Manifests are numbered, and a place rejects a second file with the same name. If two janitors write
 //! concurrently, only one of them can therefore write the successor of a given manifest. Each manifest
 //! references only files of the previous manifest and files with its own number (BK-3).
+//!
+//! The numbers start again after a place has been cleared. A round therefore writes its files first, and then
+//! confirms that the previous manifest is still there. If the place is cleared after that, the round either
+//! loses its files, or the next writer finds them and takes the number of the round's manifest.
 
 mod contents;
 mod cut;
 mod follow;
+#[cfg(test)]
+mod tests;
 mod tidy;
 
 use std::collections::BTreeMap;
@@ -118,11 +124,12 @@ impl<P: BackupStorage> BackupWriter<P> {
             None => false,
         };
         let mut last = numbers.last().copied().unwrap_or(0);
-        if listing.names().any(|name| name.number() > last) {
+        let highest = listing.names().map(BackupFileName::number).max().unwrap_or(0);
+        if highest > last {
             // There are files without a manifest, so a backup round has failed or is in progress on another
             // janitor. Write a manifest with that round's number, after which the round's files can be
-            // deleted.
-            last += 1;
+            // deleted. If the place has been cleared, that number can be far above the last manifest's.
+            last = highest;
             let newest = manifests.values().next_back().cloned().unwrap_or_default();
             let copy = pb::BackupManifest { number: last, ..newest };
             write_file(&place, BackupFileName::Manifest(last), &copy.encode_to_vec()).await?;

@@ -124,7 +124,7 @@ async fn round(
         }
     };
     writer.set_keep(keep(&map));
-    check_if_asked(context, id, writer, &map).await?;
+    check_if_asked(context, id, writer, keep(&map), &map).await?;
     let before = writer.complete_at();
     if let Some(newest) = writer.newest().filter(|_| !before.is_unset()) {
         context.backups.found(id, newest);

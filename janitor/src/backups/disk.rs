@@ -61,7 +61,7 @@ async fn round(
         Some(writer) => writer,
         None => writer.insert(open(context, id, CutRetention::Newest).await?),
     };
-    check_if_asked(context, id, writer, map).await?;
+    check_if_asked(context, id, writer, CutRetention::Newest, map).await?;
     let round =
         BackupRoundOptions { not_before: asked_at(map), complete_at: Time::ZERO, is_held: begun.is_held };
     let cut = writer.cut(context, round).await?;

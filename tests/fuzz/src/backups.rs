@@ -75,7 +75,8 @@ fn check_manifest(input: &[u8]) -> bool {
         |run: &pb::BackupRun| run.files == 0 || run.files == 1 && BackupFileName::of_part(run, 0) == part;
     let lacking = expect_ready(PlaceListing::read(&folder)).unwrap().first_missing_file(&manifest);
     assert_eq!(lacking.is_none(), files::runs(&manifest).all(is_whole));
-    assert!(lacking.is_none_or(|name| BackupFileName::parse(&name.to_string()) == Some(name)));
+    let parsed = lacking.and_then(|name| BackupFileName::parse(&name.to_string()));
+    assert_eq!(parsed, lacking.filter(|name| name.number() <= files::NUMBER_MAX));
     expect_ready(place::scrub(&folder, &manifest)).unwrap();
     assert!(files::runs(&manifest).all(|run| run.bytes <= files::bytes(&manifest)));
     assert!(!lines::competes(&manifest, &manifest));

@@ -15,7 +15,7 @@ use super::BackupWriter;
 use super::follow::oldest_needed;
 use crate::error::BackupError;
 use crate::files::BackupFileName;
-use crate::place::{BackupStorage, write_file};
+use crate::place::{BackupStorage, read_manifest, write_file};
 use crate::source::BackupSource;
 
 /// Maximum number of attempts to capture a consistent backup (a cut) or to read the registry. A backup is
@@ -193,10 +193,27 @@ impl<P: BackupStorage> BackupWriter<P> {
             continued.log.clone_from(&manifest.log);
         }
         let number = manifest.number;
+        self.check_previous_manifest().await?;
         write_file(&self.place, BackupFileName::Manifest(number), &manifest.encode_to_vec()).await?;
         self.manifests.insert(number, manifest);
         self.begin_draft(continued, number + 1, source);
         self.log = self.begin_run(source).with_tail(tail.unwrap_or_default());
         Ok(())
+    }
+
+    /// Fails if the place has been cleared since this writer read or wrote the previous manifest. The next
+    /// manifest would otherwise hide newer backups, which have lower numbers (BK-3).
+    async fn check_previous_manifest(&self) -> Result<(), BackupError> {
+        let number = self.draft.number - 1;
+        if number == 0 {
+            return Ok(());
+        }
+        match read_manifest(&self.place, number).await {
+            Ok(stored) if self.manifests.get(&number) == Some(&stored) => Ok(()),
+            Ok(_) => Err(BackupError::Overtaken),
+            // A damaged manifest does not stop the backups, but a missing one does.
+            Err(BackupError::Damaged(_)) => self.check().await.map(drop),
+            Err(error) => Err(error),
+        }
     }
 }
