@@ -271,6 +271,9 @@ impl World {
         wrong.into_iter().next().map_or(Ok(()), Err)?;
         let others = self.select(|node| !matches!(node, Node::Blocks(_)));
         others.iter().for_each(|&id| self.crash(id));
+        // A manifest may have survived the crash of its host. Examine it while the oracle still knows the old
+        // cluster's logs.
+        crate::check::backups::watch(self)?;
         self.cluster = restored;
         others.iter().for_each(|&id| self.reinstall(id));
         let tables = self.restore(backup).map_err(|what| Check::Places.violated(what))?;
