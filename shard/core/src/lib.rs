@@ -161,7 +161,8 @@
 //! - **HO-11** A new leader proposes no such write until every reader has dropped all delegations, or a
 //!   reader lease lifetime has passed. A lease whose end has been proposed is never renewed.
 //! - **HO-12** Read delegations delay a write by at most one reader lease lifetime, plus another one if the
-//!   leader is new. After a delay, no delegation on the directory is granted for 60 times as long.
+//!   leader is new. That time starts again only if an earlier write makes it involve a further directory, as
+//!   by moving its file. After a delay, no delegation on the directory is granted for 60 times as long.
 //! - **LN-4** All names of a file with hard links lead to the same version. The file's anchor counts its
 //!   links, and exists until the last of them is purged.
 //!

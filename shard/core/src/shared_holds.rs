@@ -26,7 +26,7 @@ mod flights;
 mod homes;
 mod readers;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use eggs_machine::table::scan;
@@ -276,6 +276,21 @@ impl SharedHolds {
         }
         let number = led.flights.begin(changes);
         Ok(SharedHoldAdmission::Propose(AdmittedWrite { shard, session: led.readers.session(), number }))
+    }
+
+    /// Returns the directories whose read delegations [`SharedHolds::admit`] would recall for `command` now.
+    ///
+    /// # Errors
+    /// Fails if the state cannot be read.
+    pub fn directories(
+        &self,
+        shard: ShardId,
+        view: &dyn Table,
+        command: &mut pb::ShardCommand,
+    ) -> Result<BTreeSet<InodeId>, TableError> {
+        let changes = changes::of(shard, view, command)?;
+        let widened = self.led.get(&shard).and_then(|led| led.flights.widen(changes));
+        Ok(widened.map(|changes| changes.directories).unwrap_or_default())
     }
 
     /// Records that a command was applied, which means that all commands admitted before it were applied too

@@ -246,7 +246,7 @@ impl ShardReaders {
         let has_inherited =
             now < self.inherited_until && self.inherited.iter().any(|&lease| Some(lease) != own);
         let mut until = has_inherited.then_some(self.inherited_until);
-        let mut is_new = false;
+        let mut is_delayed = false;
         for &directory in directories {
             let mut lapsed = Vec::new();
             for (&(_, lease), hold) in self.holds.range_mut((directory, 0)..=(directory, u64::MAX)) {
@@ -261,7 +261,7 @@ impl ShardReaders {
                     lapsed.push(lease);
                     continue;
                 }
-                is_new |= hold.awaited_since.is_none();
+                is_delayed = true;
                 hold.awaited_since.get_or_insert(now);
                 until = until.max(Some(ends_at));
             }
@@ -273,7 +273,7 @@ impl ShardReaders {
         }
         // Pause granting even on the directories that are not delegated yet. Otherwise the write could run
         // into new read delegations on every retry.
-        if is_new {
+        if is_delayed {
             directories.iter().for_each(|&directory| self.pauses.extend(directory, HOLD_PAUSE, now));
         }
         until

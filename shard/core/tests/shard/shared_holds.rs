@@ -197,6 +197,20 @@ fn unresponsive_reader_delays_writes_only_once_for_one_lease_period() {
 }
 
 #[test]
+fn write_that_joins_a_wait_prevents_new_delegations_on_its_other_directory() {
+    let (mut leader, one, other) = Leader::new();
+    leader.put(one, None).unwrap();
+    let stalled = leader.reader();
+    let second = leader.reader();
+    assert_eq!(leader.share(stalled, &[one]), [one]);
+    assert_eq!(leader.put(one, None), Err(READER_LEASE));
+
+    leader.now += A_SECOND;
+    assert_eq!(leader.propose(local_move(one, "f", 0, other), None).err(), Some(READER_LEASE));
+    assert!(leader.share(second, &[other]).is_empty(), "HO-12");
+}
+
+#[test]
 fn the_lease_of_a_dead_reader_ends_and_leaves_no_timer() {
     let (mut leader, one, _) = Leader::new();
     let reader = leader.reader();

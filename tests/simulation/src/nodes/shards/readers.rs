@@ -1,7 +1,7 @@
 //! A leader's in-memory state for read delegations, as in `shard/src/readers.rs`: the core, and the requests
 //! that wait for it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,7 +9,7 @@ use eggs_machine::{MemoryTable, TableError};
 use eggs_proto::lease::READER_LEASE;
 use eggs_proto::pb::shard_reply::Result as Answer;
 use eggs_proto::pb::write_op::Op;
-use eggs_proto::{ServiceError, ShardError, ShardId, pb};
+use eggs_proto::{InodeId, ServiceError, ShardError, ShardId, pb};
 use eggs_shard_core::shared_holds::{AdmittedWrite, SharedHoldAdmission, SharedHolds, WRITE_WAIT_MAX, Wake};
 
 use super::{PendingShardWrite, ShardStore, storage};
@@ -32,8 +32,18 @@ pub(super) struct Readers {
     /// Writes in flight, keyed by the request that waits for each.
     flights: BTreeMap<(NodeId, u64), AdmittedWrite>,
     led_since: BTreeMap<ShardId, Duration>,
-    /// The first and the latest attempt of each write that was held back.
-    attempts: BTreeMap<(ShardId, Bytes), (Duration, Duration)>,
+    /// The attempts of each write that was held back.
+    attempts: BTreeMap<(ShardId, Bytes), WriteAttempts>,
+    /// The directories of the write that was held back last.
+    awaited: BTreeSet<InodeId>,
+}
+
+struct WriteAttempts {
+    /// The directories that any attempt has involved.
+    directories: BTreeSet<InodeId>,
+    /// The time of the first attempt that involved the newest of `directories`.
+    first: Duration,
+    latest: Duration,
 }
 
 struct HeldBack {
@@ -100,7 +110,11 @@ impl Readers {
         self.lead(shard, view, leader)?;
         match self.holds.admit(shard, view, command, writer, leader.now)? {
             SharedHoldAdmission::Wait(_) if leader.bug == Some(Bug::WriteSkipsRecall) => Ok(None),
-            admission => Ok(Some(admission)),
+            admission @ SharedHoldAdmission::Wait(_) => {
+                self.awaited = self.holds.directories(shard, view, command)?;
+                Ok(Some(admission))
+            }
+            admission @ SharedHoldAdmission::Propose(_) => Ok(Some(admission)),
         }
     }
 
@@ -119,21 +133,25 @@ impl Readers {
         self.kept.iter().map(|(until, ..)| *until).chain(writes).chain(self.holds.next()).min()
     }
 
-    /// Returns the total wait if it exceeds the bound of HO-12: one lease lifetime, after first waiting out
-    /// the readers of an earlier leader.
+    /// Returns the total wait if it exceeds the bound of HO-12: one lease lifetime since the write first
+    /// involved all its directories, after first waiting out the readers of an earlier leader.
     fn waits_too_long(
         &mut self,
         writing: &PendingShardWrite,
         until: Duration,
         now: Duration,
     ) -> Option<Duration> {
-        self.attempts.retain(|_, (_, latest)| now - *latest < ATTEMPTS_APART_MAX);
-        let (first, latest) =
-            self.attempts.entry((writing.shard, encode(&writing.write))).or_insert((now, now));
-        *latest = now;
+        self.attempts.retain(|_, attempts| now - attempts.latest < ATTEMPTS_APART_MAX);
+        let new = WriteAttempts { directories: BTreeSet::new(), first: now, latest: now };
+        let attempts = self.attempts.entry((writing.shard, encode(&writing.write))).or_insert(new);
+        attempts.latest = now;
+        if !self.awaited.is_subset(&attempts.directories) {
+            attempts.first = now;
+            attempts.directories.append(&mut self.awaited);
+        }
         let inherited_until = *self.led_since.get(&writing.shard)? + READER_LEASE + ATTEMPTS_APART_MAX;
-        let bound = (*first).max(inherited_until) + READER_LEASE;
-        (until > bound.min(now + READER_LEASE)).then(|| until - *first)
+        let bound = attempts.first.max(inherited_until) + READER_LEASE;
+        (until > bound.min(now + READER_LEASE)).then(|| until - attempts.first)
     }
 }
 
