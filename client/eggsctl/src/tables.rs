@@ -24,7 +24,7 @@ impl From<Error> for CommandFailure {
             Error::Client(error) => return error.into(),
             Error::BucketNotServed(bucket) => {
                 let steps = format!(
-                    "the cluster does not serve this bucket. Put its credentials and a new EGGS_BUCKET_KEY (`openssl rand -hex 32`) into the environment, and run `eggsctl down` and `eggsctl up -d --disk {bucket}:CLOUD`. On installed hosts, put them into /etc/eggsfs/cloud.env, and pass that --disk option to eggs-blockd (docs/use/cloud.md)"
+                    "the cluster does not serve this bucket. Put its credentials and a new EGGS_BUCKET_KEY (`openssl rand -hex 32`) into the environment, and run `eggsctl down` and `eggsctl up -d --disk {bucket}:CLOUD`. On installed hosts, put them into /etc/eggsfs/cloud.env, and run `eggsctl disk add {bucket}:CLOUD` (docs/use/cloud.md)"
                 );
                 return CommandFailure::refused(bucket, steps);
             }

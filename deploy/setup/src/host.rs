@@ -368,6 +368,11 @@ pub fn readdress_command(unreachable: &[String]) -> Option<String> {
     ))
 }
 
+/// Returns whether this machine was set up with `--one-process`.
+pub fn runs_in_one_process() -> bool {
+    ServiceSettingsFile::read(HostService::Host).is_ok_and(|settings| settings.has("advertise"))
+}
+
 /// Adds this host's new address to this user's login, if the login is for this cluster and lacks that
 /// address.
 fn readdress_login(client: &Client, old: Option<&str>, new: &str) -> Result {

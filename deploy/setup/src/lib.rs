@@ -21,9 +21,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 pub use disk::{Disk, DiskChange};
-#[doc(hidden)]
-pub use host::readdress_command;
 pub use host::{Host, Joined};
+#[doc(hidden)]
+pub use host::{readdress_command, runs_in_one_process};
 pub use plan::Plan;
 pub use secret::accept;
 

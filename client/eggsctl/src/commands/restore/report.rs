@@ -316,7 +316,8 @@ fn start(plan: &RestorePlan, cloud: &eggs_cloud::Settings) -> (String, &'static 
             .disks
             .iter()
             .map(|disk| format!(" --disk {}{}", word(&disk.path), class(disk.storage_class)));
-        let init = format!("eggsctl host init{}{buckets}", disks.collect::<String>());
+        let layout = if eggs_setup::runs_in_one_process() { " --one-process" } else { "" };
+        let init = format!("eggsctl host init{layout}{}{buckets}", disks.collect::<String>());
         return (
             init,
             "as root, with a --disk for each new disk: start its services here; then add other hosts with `eggsctl host join`",

@@ -133,4 +133,12 @@ fn commands_in_the_guide_to_restored_services_work() {
     follow(&machines, examples("docs/operate/restored-service.md"));
     server.ok("test -e /etc/systemd/system/multi-user.target.wants/eggs-host.service");
     server.assert_whole(&sum, 3);
+
+    // After another loss of the metadata, the command that `restore` prints must fit this host's services.
+    server.ok("eggsctl backup now && systemctl stop eggs-host.service && rm -r /var/lib/eggsfs/*");
+    let said = server.ok(
+        "eggsctl restore /srv/0 /srv/1 /srv/2 --data /var/lib/eggsfs --secret-file /srv/eggs/secret --yes",
+    );
+    server.ok(said.lines().find(|line| line.starts_with("  eggsctl host init")).unwrap());
+    assert_eq!(server.ok("eggsctl cat /f | cksum"), sum);
 }
