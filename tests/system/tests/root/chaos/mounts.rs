@@ -141,7 +141,9 @@ fn foreground_mount_logs_and_always_unmounts_on_exit() {
         let server = mount.wait_for("mounted", TOO_LONG, server_in);
         scene.watch(&mountpoint);
         assert!(!mountpoint.join("f").exists());
-        mount.wait_for("a log", TOO_LONG, |line| (line == "client: lookup f: ENOENT").then_some(()));
+        // The client is `client-2` if the server has not yet noticed that the previous mount has ended.
+        let is_logged = |line: &str| line.starts_with("client") && line.ends_with(": lookup f: ENOENT");
+        mount.wait_for("a log", TOO_LONG, |line| is_logged(line).then_some(()));
         signal.map_or_else(|| kill(server), |signal| mount.signal(signal));
         let code = mount.wait(TOO_LONG).code();
         if signal == Some(Signal::KILL) {
