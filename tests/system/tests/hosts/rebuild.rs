@@ -12,9 +12,10 @@ use rand::{Rng as _, RngExt as _};
 const PARTS: [&str; 3] = ["shuckle", "shard", "crossdir"];
 
 /// These tests compare the state hashes before and after a restart, so the janitor must not write in between.
-/// By default it erases an abandoned file's blocks after 30 s, and records its first scrub after 60 s.
-const NO_PERIODIC_WORK: &[&str] =
-    &["--garbage-interval=1h", "--collect-interval=1h", "--tier-interval=1h", "--scrub-period=0s"];
+/// A restart makes it erase any garbage, such as the blocks of an abandoned file, so these settings let it do
+/// that earlier. They also prevent the first scrub, which it would record after 60 s.
+const ONLY_ERASE_GARBAGE: &[&str] =
+    &["--garbage-interval=200ms", "--collect-interval=1h", "--tier-interval=1h", "--scrub-period=0s"];
 
 #[derive(Debug, Clone, Copy)]
 enum Damage {
@@ -134,7 +135,7 @@ fn rebuilt(kill: bool, rounds: &[(Damage, &[&str])]) {
     seed();
     let folder = scratch();
     let data = folder.path().join("data");
-    let mut up = Up::start_with(&data, NO_PERIODIC_WORK);
+    let mut up = Up::start_with(&data, ONLY_ERASE_GARBAGE);
     let cluster = up.ctl().ok("status --json").json()["cluster_id"].clone();
     for (round, (kind, parts)) in (1..).zip(rounds) {
         let what = format!("{kind:?} of {parts:?}, killed: {kill}");
@@ -154,7 +155,7 @@ fn rebuilt(kill: bool, rounds: &[(Damage, &[&str])]) {
         for part in *parts {
             damage(&data.join(part).join("state"), *kind);
         }
-        up = Up::start_with(&data, NO_PERIODIC_WORK);
+        up = Up::start_with(&data, ONLY_ERASE_GARBAGE);
         runtime.block_on(async {
             let client = up.client().await;
             assert_same_hashes(&client, &hashes_before, &what).await;
@@ -180,13 +181,23 @@ async fn settled(client: &Client) {
         eggs_tests::until_propagated(client).await;
         let transactions = client.transactions().await.unwrap();
         let hashes = hashes(client).await;
-        if transactions.is_empty() && hashes == last {
+        if transactions.is_empty() && hashes == last && !has_garbage(client).await {
             return;
         }
         assert!(std::time::Instant::now() < deadline, "{transactions:?}");
         last = hashes;
         tokio::time::sleep(std::time::Duration::from_millis(50)).await;
     }
+}
+
+async fn has_garbage(client: &Client) -> bool {
+    for shard in eggs_proto::ShardId::all() {
+        let page = client.garbage_of_shard(shard, eggs_proto::InodeId(0), 1).await.unwrap();
+        if !page.blocks.is_empty() {
+            return true;
+        }
+    }
+    false
 }
 
 #[test]
@@ -224,7 +235,7 @@ fn state_is_rebuilt_from_a_snapshot_and_the_later_log() {
     seed();
     let folder = scratch();
     let data = folder.path().join("data");
-    let mut up = Up::start_with(&data, NO_PERIODIC_WORK);
+    let mut up = Up::start_with(&data, ONLY_ERASE_GARBAGE);
     let runtime = runtime();
     let snapshots = data.join("shard/snapshots");
     let sealed =
@@ -263,7 +274,7 @@ fn state_is_rebuilt_from_a_snapshot_and_the_later_log() {
             up.kill();
         }
         damage(&data.join("shard/state"), Damage::Deleted);
-        up = Up::start_with(&data, NO_PERIODIC_WORK);
+        up = Up::start_with(&data, ONLY_ERASE_GARBAGE);
         runtime.block_on(async {
             let client = up.client().await;
             assert_same_hashes(&client, &hashes_before, &format!("round {round}")).await;
