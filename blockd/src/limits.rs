@@ -20,7 +20,7 @@
 //!
 //! `tests/system/tests/root/limits.rs` checks the sum, allowing a quarter more for memory that the allocator
 //! has not returned. With four disks and 41 clients it measured 0.8 of 1.7 GiB. Transparent huge pages double
-//! that, so `eggs-blockd` turns them off.
+//! that, so the allocator of `eggs-blockd` turns them off.
 
 use std::time::Duration;
 

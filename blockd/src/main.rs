@@ -26,8 +26,6 @@ fn main() -> ExitCode {
         let args = InspectArgs::parse_from(std::iter::once("eggs-blockd inspect".into()).chain(words));
         return eggs_blockd::inspect::run(&args.disks);
     }
-    // Hundreds of threads and their buffers fill huge pages sparsely, which would double the memory (BL-9).
-    let _ = rustix::thread::disable_transparent_huge_pages(true);
     eggs_daemon::run(|args: &BlockdArgs| &args.common, serve)
 }
 

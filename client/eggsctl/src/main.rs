@@ -64,6 +64,9 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
 static ALLOCATOR: eggs_daemon::Allocator = eggs_daemon::Allocator;
 
 fn main() -> ExitCode {
+    // The allocator requests no huge pages, and has also disabled them for the whole process. The commands that
+    // eggsctl runs for users must not inherit that setting.
+    let _ = rustix::thread::disable_transparent_huge_pages(false);
     let mut arguments = match mount_helper::arguments(std::env::args_os().collect()) {
         Ok(Some(arguments)) => arguments,
         Ok(None) => return ExitCode::SUCCESS,
