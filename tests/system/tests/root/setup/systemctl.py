@@ -55,6 +55,12 @@ if verb in ("start", "restart") and not runs():
     notices.bind("\0" + unit)
     notices.settimeout(0.1)
     variables = dict(word.replace("%S", "/var/lib").split("=", 1) for word in values(unit, "Environment"))
+    for name in values(unit, "EnvironmentFile"):
+        file = pathlib.Path(name.removeprefix("-"))
+        # A leading "-" marks a file that may be missing.
+        if file.exists() or not name.startswith("-"):
+            assignments = [line for line in file.read_text().splitlines() if "=" in line and not line.startswith("#")]
+            variables.update(line.split("=", 1) for line in assignments)
     service = subprocess.Popen(
         shlex.split(keys["ExecStart"].replace("%S", "/var/lib")), env={"NOTIFY_SOCKET": "@" + unit, **variables}, user=user.pw_uid,
         group=user.pw_gid, stdin=subprocess.DEVNULL, stdout=log.open("a"), stderr=subprocess.STDOUT, start_new_session=True)
