@@ -93,10 +93,24 @@ pub async fn read_manifest(
     place: &impl BackupStorage,
     number: u64,
 ) -> Result<pb::BackupManifest, BackupError> {
+    let manifest = find_manifest(place, number).await?;
+    manifest.ok_or_else(|| BackupError::Damaged(format!("{} is missing", BackupFileName::Manifest(number))))
+}
+
+/// Like [`read_manifest`], but returns `None` if the manifest is missing.
+pub(crate) async fn find_manifest(
+    place: &impl BackupStorage,
+    number: u64,
+) -> Result<Option<pb::BackupManifest>, BackupError> {
     let name = BackupFileName::Manifest(number);
-    let body = read_file(place, name).await?;
+    let text = name.to_string();
+    let bytes = match place.get(&text).await {
+        Err(PlaceError::Missing) => return Ok(None),
+        read => read.map_err(|error| BackupError::from_place_error(&text, error))?,
+    };
+    let body = files::open(name, &bytes)?;
     let manifest = pb::BackupManifest::decode(body).ok().filter(|manifest| manifest.number == number);
-    manifest.ok_or_else(|| BackupError::Damaged(format!("{name} is not a manifest")))
+    manifest.map(Some).ok_or_else(|| BackupError::Damaged(format!("{name} is not a manifest")))
 }
 
 /// Returns the newest readable manifest in `place` that contains a backup.

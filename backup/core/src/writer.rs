@@ -10,7 +10,7 @@
 //!
 //! The numbers start again after a place has been cleared. A round therefore writes its files first, and then
 //! confirms that the previous manifest is still there. If the place is cleared after that, the round either
-//! loses its files, or the next writer finds them and takes the number of the round's manifest.
+//! loses its files, or the next writer finds and deletes them.
 
 mod contents;
 mod cut;
@@ -19,7 +19,7 @@ mod follow;
 mod tests;
 mod tidy;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -88,6 +88,8 @@ pub struct BackupWriter<P> {
     plan: BackupWriterConfig,
     /// The readable manifests on the disk or bucket, by number.
     manifests: BTreeMap<u64, pb::BackupManifest>,
+    /// The numbers of the manifests that were unreadable when the writer was opened.
+    damaged: BTreeSet<u64>,
     /// The next manifest to be written. Its groups and its last sequence of log records (run) are not filled
     /// in yet.
     draft: pb::BackupManifest,
@@ -112,10 +114,11 @@ impl<P: BackupStorage> BackupWriter<P> {
         let listing = PlaceListing::read(&place).await?;
         let numbers = listing.manifests();
         let mut manifests = BTreeMap::new();
+        let mut damaged = BTreeSet::new();
         for &number in &numbers {
             match read_manifest(&place, number).await {
                 Ok(manifest) => _ = manifests.insert(number, manifest),
-                Err(BackupError::Damaged(_)) => {}
+                Err(BackupError::Damaged(_)) => _ = damaged.insert(number),
                 Err(error) => return Err(error),
             }
         }
@@ -124,12 +127,11 @@ impl<P: BackupStorage> BackupWriter<P> {
             None => false,
         };
         let mut last = numbers.last().copied().unwrap_or(0);
-        let highest = listing.names().map(BackupFileName::number).max().unwrap_or(0);
-        if highest > last {
+        if listing.names().any(|name| name.number() > last) {
             // There are files without a manifest, so a backup round has failed or is in progress on another
             // janitor. Write a manifest with that round's number, after which the round's files can be
-            // deleted. If the place has been cleared, that number can be far above the last manifest's.
-            last = highest;
+            // deleted.
+            last += 1;
             let newest = manifests.values().next_back().cloned().unwrap_or_default();
             let copy = pb::BackupManifest { number: last, ..newest };
             write_file(&place, BackupFileName::Manifest(last), &copy.encode_to_vec()).await?;
@@ -143,11 +145,13 @@ impl<P: BackupStorage> BackupWriter<P> {
             place,
             plan,
             manifests,
+            damaged,
             draft: pb::BackupManifest::default(),
             groups: BTreeMap::new(),
             renewals: BTreeMap::new(),
         };
         writer.begin_draft(continued, last + 1, source);
+        writer.delete_files_from_before_clear(&listing).await?;
         Ok(writer)
     }
 

@@ -15,7 +15,7 @@ use super::BackupWriter;
 use super::follow::oldest_needed;
 use crate::error::BackupError;
 use crate::files::BackupFileName;
-use crate::place::{BackupStorage, read_manifest, write_file};
+use crate::place::{BackupStorage, find_manifest, write_file};
 use crate::source::BackupSource;
 
 /// Maximum number of attempts to capture a consistent backup (a cut) or to read the registry. A backup is
@@ -208,11 +208,12 @@ impl<P: BackupStorage> BackupWriter<P> {
         if number == 0 {
             return Ok(());
         }
-        match read_manifest(&self.place, number).await {
-            Ok(stored) if self.manifests.get(&number) == Some(&stored) => Ok(()),
-            Ok(_) => Err(BackupError::Overtaken),
-            // A damaged manifest does not stop the backups, but a missing one does.
-            Err(BackupError::Damaged(_)) => self.check().await.map(drop),
+        match find_manifest(&self.place, number).await {
+            Ok(Some(stored)) if self.manifests.get(&number) == Some(&stored) => Ok(()),
+            Ok(Some(_)) => Err(BackupError::Overtaken),
+            Ok(None) => Err(BackupError::Damaged(format!("{} is missing", BackupFileName::Manifest(number)))),
+            // A damaged manifest must not stop the backups.
+            Err(BackupError::Damaged(_)) => Ok(()),
             Err(error) => Err(error),
         }
     }

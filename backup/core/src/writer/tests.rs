@@ -1,4 +1,4 @@
-//! Interleaves the round of a replaced janitor with the clearing of its disk, in every possible order (BK-3).
+//! Interleaves the round of a replaced janitor with the clearing of its disk, and with its successor (BK-3).
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -13,17 +13,18 @@ use eggs_proto::{BlockServiceId, ClusterId, GroupId, Time, pb};
 use super::{BackupRoundOptions, BackupSizeLimits, BackupWriter, BackupWriterConfig};
 use crate::lines::BackupReview;
 use crate::place::{self, BackupStorage, PlaceError, PlaceListing};
-use crate::{BackupSource, CutRetention};
+use crate::{BackupError, BackupSource, CutRetention};
 
 /// The number of requests in one round.
 const ROUND_STEPS: usize = 6;
 /// The number of backups that the replaced janitor made before its last round.
-const OLD_BACKUPS: usize = 3;
+const OLD_BACKUPS: usize = 5;
 
 /// A disk whose requests each take one poll.
 #[derive(Default)]
 struct Disk {
     files: RefCell<BTreeMap<String, Bytes>>,
+    pending_deletes: Cell<usize>,
 }
 
 async fn wait_for_next_poll() {
@@ -50,7 +51,9 @@ impl BackupStorage for &Disk {
     }
 
     async fn delete(&self, names: &[String]) -> Result<(), PlaceError> {
+        self.pending_deletes.update(|count| count + 1);
         wait_for_next_poll().await;
+        self.pending_deletes.update(|count| count - 1);
         self.files.borrow_mut().retain(|name, _| !names.contains(name));
         Ok(())
     }
@@ -102,8 +105,8 @@ fn finish<T>(future: impl Future<Output = T>) -> T {
     advance(pin!(future), usize::MAX).unwrap()
 }
 
-/// Opens a writer, and makes `count` backups. Returns the writer and the instant of its last backup.
-fn back_up<'a>(disk: &'a Disk, registry: &Registry, count: usize) -> (BackupWriter<&'a Disk>, Time) {
+/// Opens a writer and removes unneeded files, as a janitor does.
+async fn open<'a>(disk: &'a Disk, registry: &Registry) -> Result<BackupWriter<&'a Disk>, BackupError> {
     let config = BackupWriterConfig {
         cluster: ClusterId([1; 16]),
         place: BlockServiceId(1),
@@ -111,7 +114,14 @@ fn back_up<'a>(disk: &'a Disk, registry: &Registry, count: usize) -> (BackupWrit
         keep: CutRetention::Newest,
         sizes: BackupSizeLimits::default(),
     };
-    let mut writer = finish(BackupWriter::open(disk, config, registry)).unwrap();
+    let mut writer = BackupWriter::open(disk, config, registry).await?;
+    writer.tidy(registry, false).await?;
+    Ok(writer)
+}
+
+/// Opens a writer, and makes `count` backups. Returns the writer and the instant of its last backup.
+fn back_up<'a>(disk: &'a Disk, registry: &Registry, count: usize) -> (BackupWriter<&'a Disk>, Time) {
+    let mut writer = finish(open(disk, registry)).unwrap();
     let cuts = (0..count).map(|_| finish(writer.cut(registry, BackupRoundOptions::default())).unwrap());
     let last = cuts.max().unwrap();
     (writer, last)
@@ -121,34 +131,41 @@ fn back_up<'a>(disk: &'a Disk, registry: &Registry, count: usize) -> (BackupWrit
 fn restorable(disk: &Disk) -> Option<Time> {
     let listing = finish(PlaceListing::read(&disk)).unwrap();
     let read = |number| finish(place::read_manifest(&disk, number)).unwrap();
-    let mut manifests = listing.manifests().into_iter().map(read);
-    let complete = manifests.rfind(|manifest| listing.first_missing_file(manifest).is_none());
+    let mut backups = listing.manifests().into_iter().map(read).filter(|manifest| manifest.cut != 0);
+    let complete = backups.rfind(|manifest| listing.first_missing_file(manifest).is_none());
     complete.map(|manifest| Time(manifest.cut))
 }
 
-/// The replaced janitor sends `steps[n]` requests before the nth event. The events are the three requests that
-/// clear the disk, and then `new_backups` backups by its successor.
+/// The replaced janitor runs a round, and then reopens its writer. It sends `steps[n]` requests before the nth of
+/// these events: its successor lists the disk, clears it, makes `new_backups` backups, and makes one more.
 fn check_order(steps: [usize; 4], new_backups: usize) {
     let disk = &Disk::default();
-    let registry = Registry::default();
-    let (mut replaced, _) = back_up(disk, &registry, OLD_BACKUPS);
-    let mut round = pin!(replaced.cut(&registry, BackupRoundOptions::default()));
+    let registry = &Registry::default();
+    let (mut writer, _) = back_up(disk, registry, OLD_BACKUPS);
+    let mut replaced = pin!(async {
+        let _ = writer.cut(registry, BackupRoundOptions::default()).await;
+        let _ = open(disk, registry).await;
+    });
+    let mut has_ended = false;
+    let mut run_replaced = |count| has_ended = has_ended || advance(replaced.as_mut(), count).is_some();
     let mut clearing = pin!(place::clear(&disk));
     // The first poll of each future sends no request. The round picks its instant now.
-    advance(round.as_mut(), 1);
+    run_replaced(1);
     advance(clearing.as_mut(), 1);
 
-    let mut has_round_ended = false;
-    let mut is_cleared = false;
-    for count in steps {
-        has_round_ended = has_round_ended || advance(round.as_mut(), count).is_some();
-        is_cleared = is_cleared || advance(clearing.as_mut(), 1).is_some();
+    run_replaced(steps[0]);
+    advance(clearing.as_mut(), 1);
+    run_replaced(steps[1]);
+    finish(clearing).unwrap();
+    // A request to delete must not be delayed any further. The module `tidy` describes this exception.
+    if disk.pending_deletes.get() > 0 {
+        run_replaced(1);
     }
-    assert!(is_cleared);
-    let (_, newest) = back_up(disk, &registry, new_backups);
-    if !has_round_ended {
-        advance(round, usize::MAX);
-    }
+    run_replaced(steps[2]);
+    back_up(disk, registry, new_backups);
+    run_replaced(steps[3]);
+    let (_, newest) = back_up(disk, registry, 1);
+    run_replaced(usize::MAX);
     assert_eq!(restorable(disk), Some(newest), "steps {steps:?}, {new_backups} new backups");
 }
 
@@ -156,13 +173,30 @@ fn check_order(steps: [usize; 4], new_backups: usize) {
 fn replaced_janitor_never_hides_a_backup_that_was_made_after_a_clear() {
     for first in 0..=ROUND_STEPS {
         for second in 0..=ROUND_STEPS - first {
-            for third in 0..=ROUND_STEPS - first - second {
-                for fourth in 0..=ROUND_STEPS - first - second - third {
-                    for new_backups in [1, OLD_BACKUPS, OLD_BACKUPS + 3] {
+            for third in 0..=ROUND_STEPS {
+                for fourth in 0..=ROUND_STEPS {
+                    for new_backups in [1, OLD_BACKUPS - 2, OLD_BACKUPS - 1] {
                         check_order([first, second, third, fourth], new_backups);
                     }
                 }
             }
         }
+    }
+}
+
+#[test]
+fn writer_that_was_being_opened_during_a_clear_deletes_no_newer_backup() {
+    for steps in 0..=ROUND_STEPS {
+        let disk = &Disk::default();
+        let registry = &Registry::default();
+        let (mut writer, _) = back_up(disk, registry, OLD_BACKUPS);
+        // This round is abandoned after its first file, so the next writer claims its manifest's number.
+        advance(pin!(writer.cut(registry, BackupRoundOptions::default())), 2);
+        let mut opening = pin!(open(disk, registry));
+        assert!(advance(opening.as_mut(), steps).is_none());
+        finish(place::clear(&disk)).unwrap();
+        let (_, newest) = back_up(disk, registry, 2);
+        let _ = finish(opening);
+        assert_eq!(restorable(disk), Some(newest), "steps {steps}");
     }
 }

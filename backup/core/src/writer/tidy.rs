@@ -1,6 +1,6 @@
 //! Removes expired manifests from a backup folder, and the files that no remaining manifest references.
 //!
-//! Files with a higher number than the newest manifest are always kept. A janitor that was replaced long ago
+//! Files with a higher number than the newest manifest are kept. A janitor that was replaced long ago
 //! therefore cannot remove anything that another janitor needs (BK-3). The one exception is a request to delete
 //! a manifest that is delayed until the place has been cleared and its numbers have reached that manifest again.
 //! If that was the newest manifest, the next round notices the loss and makes a new backup.
@@ -27,7 +27,9 @@ impl<P: BackupStorage> BackupWriter<P> {
         let listing = PlaceListing::read(&self.place).await?;
         let last = self.draft.number - 1;
         let listed = listing.manifests().last().copied().unwrap_or(0);
-        if listed > last {
+        // An unknown manifest with a lower number was written after the place had been cleared.
+        let is_known = |number: &u64| self.manifests.contains_key(number) || self.damaged.contains(number);
+        if listed > last || !listing.manifests().iter().all(is_known) {
             return Err(BackupError::Overtaken);
         }
         if listed < last {
@@ -39,6 +41,23 @@ impl<P: BackupStorage> BackupWriter<P> {
             return Err(BackupError::Damaged(format!("{name} is missing")));
         }
         Ok(listing)
+    }
+
+    /// Deletes the files in `opened` whose numbers are above the last manifest's. `opened` is the listing from
+    /// before that manifest was written, so their round began before the place was cleared. Without its files,
+    /// that round cannot hide the newer backups if it still writes its manifest.
+    pub(super) async fn delete_files_from_before_clear(
+        &self,
+        opened: &PlaceListing,
+    ) -> Result<(), BackupError> {
+        let names: Vec<BackupFileName> =
+            opened.names().filter(|name| name.number() >= self.draft.number).collect();
+        if names.is_empty() {
+            return Ok(());
+        }
+        // A listing is not atomic, so the files could instead belong to the later rounds of another janitor.
+        self.check().await?;
+        delete(&self.place, names).await
     }
 
     /// Removes the manifests and files that are no longer needed, unless a trial restore (drill) is using the
