@@ -41,9 +41,10 @@ pub(super) struct Readers {
 struct WriteAttempts {
     /// The directories that any attempt has involved.
     directories: BTreeSet<InodeId>,
-    /// The time of the first attempt that involved the newest of `directories`.
     first: Duration,
     latest: Duration,
+    /// The end of the longest wait that began when the write first involved one of `directories`.
+    justified_until: Duration,
 }
 
 struct HeldBack {
@@ -133,8 +134,8 @@ impl Readers {
         self.kept.iter().map(|(until, ..)| *until).chain(writes).chain(self.holds.next()).min()
     }
 
-    /// Returns the total wait if it exceeds the bound of HO-12: one lease lifetime since the write first
-    /// involved all its directories, after first waiting out the readers of an earlier leader.
+    /// Returns the total wait if it exceeds the bound of HO-12: one lease lifetime, after first waiting out
+    /// the readers of an earlier leader. Only an attempt that involves a further directory may extend the wait.
     fn waits_too_long(
         &mut self,
         writing: &PendingShardWrite,
@@ -142,15 +143,16 @@ impl Readers {
         now: Duration,
     ) -> Option<Duration> {
         self.attempts.retain(|_, attempts| now - attempts.latest < ATTEMPTS_APART_MAX);
-        let new = WriteAttempts { directories: BTreeSet::new(), first: now, latest: now };
+        let new =
+            WriteAttempts { directories: BTreeSet::new(), first: now, latest: now, justified_until: now };
         let attempts = self.attempts.entry((writing.shard, encode(&writing.write))).or_insert(new);
         attempts.latest = now;
         if !self.awaited.is_subset(&attempts.directories) {
-            attempts.first = now;
+            attempts.justified_until = attempts.justified_until.max(until);
             attempts.directories.append(&mut self.awaited);
         }
         let inherited_until = *self.led_since.get(&writing.shard)? + READER_LEASE + ATTEMPTS_APART_MAX;
-        let bound = attempts.first.max(inherited_until) + READER_LEASE;
+        let bound = (attempts.first.max(inherited_until) + READER_LEASE).max(attempts.justified_until);
         (until > bound.min(now + READER_LEASE)).then(|| until - attempts.first)
     }
 }
