@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use eggs_client::{Client, Options};
+use eggs_client::{Client, ClusterSecret, Options};
+use eggs_daemon::Secret;
 
 use crate::command::{GRACE_SECONDS, program_in};
 use crate::{Ctl, OtherUser, Process, TOO_LONG, program, reserve_ports};
@@ -144,6 +145,16 @@ impl Up {
     /// If the cluster is unreachable.
     pub async fn client(&self) -> Client {
         Client::connect(Options::new(self.address.to_string())).await.expect("connect")
+    }
+
+    /// Connects a client that has the cluster secret, as a janitor does.
+    ///
+    /// # Panics
+    /// If the secret is unreadable, or the cluster is unreachable.
+    pub async fn client_with_secret(&self) -> Client {
+        let secret = Secret::load(&self.data.join("secret")).expect("read the secret");
+        let secret = Some(ClusterSecret::new(secret.to_bytes()));
+        Client::connect(Options { secret, ..Options::new(self.address.to_string()) }).await.expect("connect")
     }
 
     /// Kills the cluster with SIGKILL.

@@ -144,7 +144,7 @@ fn rebuilt(kill: bool, rounds: &[(Damage, &[&str])]) {
             let client = up.client().await;
             work(&client, round).await;
             client.close().await;
-            settled(&client).await;
+            settled(&up.client_with_secret().await).await;
             (everything(&client).await, hashes(&client).await)
         });
         if kill {
@@ -264,7 +264,7 @@ fn state_is_rebuilt_from_a_snapshot_and_the_later_log() {
             }
             work(&client, round).await;
             client.close().await;
-            settled(&client).await;
+            settled(&up.client_with_secret().await).await;
             (everything(&client).await, hashes(&client).await)
         });
         assert!(sealed() > 0, "no snapshot was taken");

@@ -8,8 +8,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use eggs_client::upkeep::Handover;
-use eggs_client::{Client, ClusterSecret, KeyChange, Options};
-use eggs_daemon::Secret;
+use eggs_client::{Client, KeyChange};
 use eggs_proto::limits::{LEVEL_0_4_0, LEVEL_0_5_0};
 use eggs_tests::{Ctl, TOO_LONG, Up, runtime, scratch, sized, until, until_level, write_private};
 
@@ -20,11 +19,6 @@ fn user(up: &Up, folder: &Path, name: &str, role: &str) -> Ctl {
     up.ctl().with_login(folder.join(name))
 }
 
-async fn with_secret(up: &Up) -> Client {
-    let secret = ClusterSecret::new(Secret::load(&up.data().join("secret")).unwrap().to_bytes());
-    Client::connect(Options { secret: Some(secret), ..Options::new(up.address().to_string()) }).await.unwrap()
-}
-
 /// The test simulates a janitor that dies after each of its steps.
 #[test]
 fn publish_is_finished_after_its_command_and_the_janitor_were_killed() {
@@ -32,7 +26,7 @@ fn publish_is_finished_after_its_command_and_the_janitor_were_killed() {
     let data = folder.path().join("data");
     let up = Up::start_with(&data, &["--no-janitor"]);
     let runtime = runtime();
-    let client = runtime.block_on(with_secret(&up));
+    let client = runtime.block_on(up.client_with_secret());
     runtime.block_on(until_level(&client, LEVEL_0_4_0));
     let writer = user(&up, folder.path(), "walt", "writer");
     let file_request = |new: &str, old: &str, earlier: usize| {
@@ -94,7 +88,7 @@ fn publish_is_finished_after_its_command_and_the_janitor_were_killed() {
     up.kill();
 
     let up = Up::start(&data);
-    let client = runtime.block_on(with_secret(&up));
+    let client = runtime.block_on(up.client_with_secret());
     until("all are done", TOO_LONG, || {
         runtime.block_on(Handover::unfinished(&client)).unwrap().is_empty().then_some(())
     });
@@ -126,7 +120,7 @@ fn move_with_snapshots_is_rejected_without_janitor() {
     let folder = scratch();
     let up = Up::start_with(&folder.path().join("data"), &["--no-janitor"]);
     let runtime = runtime();
-    let client = runtime.block_on(with_secret(&up));
+    let client = runtime.block_on(up.client_with_secret());
     runtime.block_on(until_level(&client, LEVEL_0_4_0));
     up.ctl().ok("mkdir /original /copy");
     up.ctl().ok("snapshot create s /original");
@@ -266,7 +260,7 @@ fn directory_settings_survive_a_publish_interrupted_at_any_point() {
     let data = folder.path().join("data");
     let up = Up::start_with(&data, &["--no-janitor"]);
     let runtime = runtime();
-    let client = runtime.block_on(with_secret(&up));
+    let client = runtime.block_on(up.client_with_secret());
     runtime.block_on(until_level(&client, LEVEL_0_5_0));
     let writer = user(&up, folder.path(), "walt", "writer");
     let mut sites = Vec::new();
@@ -303,7 +297,7 @@ fn directory_settings_survive_a_publish_interrupted_at_any_point() {
     }
     up.kill();
     let up = Up::start(&data);
-    let client = runtime.block_on(with_secret(&up));
+    let client = runtime.block_on(up.client_with_secret());
     until("all are done", TOO_LONG, || {
         runtime.block_on(Handover::unfinished(&client)).unwrap().is_empty().then_some(())
     });
