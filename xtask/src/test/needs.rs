@@ -127,7 +127,8 @@ pub const OF_SUITE: &[Need] = &[
             "^hosts::dashboard::",
             "^foreign::s3::history_space::",
             "^hosts::starting::systemd_units",
-            "^root::(access::python|containers|monitoring|quotas|setup::cloud)::",
+            "^root::(access::python|containers|monitoring|quotas)::",
+            "^root::setup::home::cloud_",
             "^foreign::(cloud|manual|s3)::",
         ],
     },
@@ -192,7 +193,7 @@ pub const OF_SUITE: &[Need] = &[
             "^foreign::manual::.*_(cloud|minio)_",
         ],
     },
-    Need { description: "MinIO", probe: "minio --version", tests: &["^root::setup::cloud::"] },
+    Need { description: "MinIO", probe: "minio --version", tests: &["^root::setup::home::cloud_"] },
     Need {
         description: "rclone and restic",
         probe: "rclone version; restic version",

@@ -1,7 +1,6 @@
 //! Tests for `host init|join|replace` and `disk add|replace`. Each machine is a set of namespaces that has
 //! the EggsFS executables but no EggsFS state.
 
-mod cloud;
 mod home;
 mod manual;
 mod operating;
