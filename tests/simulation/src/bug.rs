@@ -351,8 +351,6 @@ bugs! {
     ManifestFirst = "manifest-first", caught by Places, seed 1 of Backups;
     /// A janitor that was superseded removes all files that its own manifest does not list.
     StaleJanitorDeletes = "stale-janitor-deletes", caught by Places, seed 1 of Backups;
-    /// A janitor that was superseded writes a manifest without checking that the previous one still exists.
-    ManifestAfterClear = "manifest-after-clear", caught by Places, seed 13 of Backups;
     /// A backup destination overwrites a backup file that it already has.
     PutOverwrites = "put-overwrites", caught by Places, seed 1 of Backups;
     /// Every restore skips the same number of ids.

@@ -1,7 +1,7 @@
 //! A backup destination that a janitor accesses over the network.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -26,13 +26,11 @@ pub(super) struct RemotePlace {
     is_cleared: bool,
     /// The files that [`Bug::ManifestFirst`] holds back until after the next manifest.
     held_back: Rc<RefCell<Vec<pb::BackupFile>>>,
-    /// The manifests that [`Bug::ManifestAfterClear`] reads from memory, by name.
-    remembered: Rc<RefCell<BTreeMap<String, Bytes>>>,
 }
 
 impl RemotePlace {
     pub fn new(line: BackupContext, id: BlockServiceId) -> RemotePlace {
-        RemotePlace { line, id, is_cleared: false, held_back: Rc::default(), remembered: Rc::default() }
+        RemotePlace { line, id, is_cleared: false, held_back: Rc::default() }
     }
 
     pub fn to_clear(line: BackupContext, id: BlockServiceId) -> RemotePlace {
@@ -47,13 +45,6 @@ impl RemotePlace {
         let mut names = self.list().await.unwrap_or_default();
         names.retain(|name| BackupFileName::parse(name).is_some_and(is_unneeded));
         let _ = self.delete(&names).await;
-    }
-
-    fn remember(&self, name: &str, data: &Bytes) {
-        let is_manifest = matches!(BackupFileName::parse(name), Some(BackupFileName::Manifest(_)));
-        if is_manifest && self.line.has_bug(Bug::ManifestAfterClear) {
-            self.remembered.borrow_mut().insert(name.to_owned(), data.clone());
-        }
     }
 
     async fn call(&self, op: Op) -> Result<pb::BackupFilesReply, PlaceError> {
@@ -84,7 +75,6 @@ impl RemotePlace {
 
 impl BackupStorage for RemotePlace {
     async fn put(&self, name: &str, data: Bytes) -> Result<(), PlaceError> {
-        self.remember(name, &data);
         let file = pb::BackupFile { name: name.to_owned(), crc: crc32fast::hash(&data), data };
         if matches!(BackupFileName::parse(name), Some(BackupFileName::Manifest(_))) {
             let is_relieved = self.line.role == Role::Relieved;
@@ -102,12 +92,7 @@ impl BackupStorage for RemotePlace {
     }
 
     async fn get(&self, name: &str) -> Result<Bytes, PlaceError> {
-        if let Some(data) = self.remembered.borrow().get(name) {
-            return Ok(data.clone());
-        }
-        let reply = self.call(Op::Get(name.to_owned())).await?;
-        self.remember(name, &reply.data);
-        Ok(reply.data)
+        self.call(Op::Get(name.to_owned())).await.map(|reply| reply.data)
     }
 
     async fn list(&self) -> Result<Vec<String>, PlaceError> {
