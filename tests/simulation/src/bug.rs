@@ -394,7 +394,7 @@ bugs! {
     /// A shard that moves waiting contents to blocks also lists those blocks as garbage.
     MoveErasesBlocks = "move-erases-blocks", caught by Blocks, seed 1001;
     /// Waiting contents are moved to blocks during the bucket's backup round.
-    MoveWithinRound = "move-within-round", caught by Offsite, seed 1001 of Offsite;
+    MoveWithinRound = "move-within-round", caught by Offsite, seed 1003 of Offsite;
 }
 
 impl Bug {
