@@ -1,9 +1,11 @@
 //! Removes expired manifests from a backup folder, and the files that no remaining manifest references.
 //!
-//! Files with a higher number than the newest manifest are kept. A janitor that was replaced long ago
-//! therefore cannot remove anything that another janitor needs (BK-3). The one exception is a request to delete
-//! a manifest that is delayed until the place has been cleared and its numbers have reached that manifest again.
-//! If that was the newest manifest, the next round notices the loss and makes a new backup.
+//! Files with a higher number than the newest manifest are kept, unless they predate a clear of the place. A
+//! janitor that was replaced long ago therefore cannot remove anything that another janitor needs (BK-3).
+//!
+//! There is one exception, because the numbers start again after a clear. A request to delete a manifest may be
+//! delayed until a new manifest has the same number. If the request removes the newest manifest, the next round
+//! notices the loss and makes a new backup.
 
 use std::collections::BTreeSet;
 
