@@ -10,7 +10,7 @@ use eggs_client::{ClientError, Refusal, Span};
 use eggs_janitor_core::rebalance::can_move;
 use eggs_janitor_core::spread::step;
 use eggs_janitor_core::tiers::{returns_to_disks, storage_on_return};
-use eggs_janitor_core::{Need, Share, SpanKey};
+use eggs_janitor_core::{Disks, Need, Share, SpanKey};
 use eggs_proto::limits::{BLOCKS_PER_SPAN_MAX, LEVEL_0_4_0};
 use eggs_proto::{BlockId, BlockServiceId, InodeId, pb};
 
@@ -20,6 +20,9 @@ use crate::refit;
 
 /// Maximum number of attempts to place and write a block. After that the span waits for the next round.
 const TRIES: usize = 3;
+/// Maximum number of attempts for a span, including those that replace only some of its blocks. A janitor with an
+/// outdated map would otherwise replace a block forever, if the shard places it on a disk that has come back.
+const ATTEMPTS_MAX: usize = BLOCKS_PER_SPAN_MAX as usize + 2 * TRIES;
 /// How long to try to read a block that a repair needs, since hosts may restart.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The read timeout for a span that has lost too many blocks. Its blocks are requested only once, since most
@@ -61,12 +64,11 @@ pub(crate) async fn fix(
     bad: &BadBlockSet,
     claims: &RecentClaims,
 ) -> Result<SpanRepairResult, ClientError> {
-    let disks = context.disks();
     let may_return = context.map.get().level >= LEVEL_0_4_0;
     let mut returning = None;
-    let wanted = |span: &Span| {
-        let need = Need::of(span, &disks, bad);
-        if may_return && !need.copy.is_empty() && returns_to_disks(span, &disks) {
+    let wanted = |span: &Span, disks: &Disks| {
+        let need = Need::of(span, disks, bad);
+        if may_return && !need.copy.is_empty() && returns_to_disks(span, disks) {
             returning = Some((span.clone(), need.block_bytes));
             return BlockReplacementPlan::default();
         }
@@ -129,17 +131,16 @@ pub(crate) async fn relieve(
     from: BlockServiceId,
     only: &[u64],
 ) -> Result<SpanRepairResult, ClientError> {
-    let disks = context.disks();
-    let wanted = |span: &Span| {
+    let wanted = |span: &Span, disks: &Disks| {
         let only = only
             .iter()
             .copied()
-            .filter(|&to| can_move(span, &disks, from, &[BlockServiceId(to)]))
+            .filter(|&to| can_move(span, disks, from, &[BlockServiceId(to)]))
             .collect::<Vec<_>>();
         if only.is_empty() {
             BlockReplacementPlan::default()
         } else {
-            BlockReplacementPlan { need: Need::to_leave(span, &disks, from), only }
+            BlockReplacementPlan { need: Need::to_leave(span, disks, from), only }
         }
     };
     replace(context, key, wanted).await
@@ -155,10 +156,9 @@ pub(crate) async fn spread(
     let mut all = SpanRepairResult::default();
     let mut last = Span::default();
     for _ in 0..=BLOCKS_PER_SPAN_MAX {
-        let disks = context.disks();
-        let wanted = |span: &Span| {
+        let wanted = |span: &Span, disks: &Disks| {
             last.clone_from(span);
-            let step = step(span, &disks, bad);
+            let step = step(span, disks, bad);
             step.map(|step| BlockReplacementPlan {
                 need: step.need,
                 only: step.to.iter().map(|id| id.0).collect(),
@@ -183,20 +183,21 @@ struct BlockReplacementPlan {
     only: Vec<u64>,
 }
 
+/// Replaces the blocks that `wanted` selects. Each attempt asks it again, with the current span and disks.
 async fn replace(
     context: &JanitorContext,
     key: SpanKey,
-    mut wanted: impl FnMut(&Span) -> BlockReplacementPlan,
+    mut wanted: impl FnMut(&Span, &Disks) -> BlockReplacementPlan,
 ) -> Result<SpanRepairResult, ClientError> {
     // Services to which a write has failed. The shard knows which other services to avoid.
     let mut avoid: BTreeSet<u64> = BTreeSet::new();
     let mut cannot_be_read = false;
     let mut replaced = Vec::new();
-    for attempt in 1.. {
+    for attempt in 1..=ATTEMPTS_MAX {
         let Some(span) = context.upkeep.span_of(key.file, key.offset).await? else {
             return Ok(SpanRepairResult::default());
         };
-        let BlockReplacementPlan { need, only } = wanted(&span);
+        let BlockReplacementPlan { need, only } = wanted(&span, &context.disks());
         let lost = need.lost();
         // Cloud providers charge for every attempt, and an object cannot be rebuilt.
         if span.is_object() && !need.rebuild.is_empty() {
@@ -292,7 +293,7 @@ async fn replace(
             }
         }
     }
-    Ok(SpanRepairResult::default())
+    Err(ClientError::Invalid(format!("the span still needs repair after {ATTEMPTS_MAX} attempts")))
 }
 
 async fn until_changed(context: &JanitorContext, key: SpanKey, span: &Span) {

@@ -267,3 +267,29 @@ fn drain_waits_for_an_upload_whose_stripes_need_more_drives_than_would_remain() 
     let _away = take_away(&ctl, &drives[..2]);
     assert!(ctl.run(["cat", "/upload"]).code(0).stdout == contents);
 }
+
+/// The rate limit makes repairs wait between their choice of blocks and the shard's choice of disks.
+#[test]
+fn drain_finishes_if_a_lost_drive_returns_during_a_repair() {
+    let folder = scratch();
+    let drives = mount_drives(folder.path(), [256; 4]);
+    let mut flags = drives.iter().map(|drive| drive.flag("0")).collect::<Vec<_>>();
+    flags.extend(EAGER.into_iter().chain(["--repair-rate=1"]).map(str::to_owned));
+    let (_up, ctl) = start(&folder.path().join("data"), &flags);
+    let mut files = Files::default();
+    for _ in 0..8 {
+        assert_eq!(files.add_two(&ctl), "2+2");
+    }
+    // The files cannot be stored on the two drives that remain.
+    ctl.ok("quota set / --min-parity 2");
+    let away = take_away(&ctl, &drives[..1]);
+    let drained = disk_of(&drives[1]);
+    ctl.ok(&format!("disk drain --yes {}", drained.display()));
+    until("a round of repairs has failed", TOO_LONG, || {
+        listed(&ctl, &drained)["repair"].as_str()?.contains("to be retried").then_some(())
+    });
+
+    drop(away);
+    files.until_all_are(&ctl, "mirror3");
+    files.read(&ctl);
+}
