@@ -247,11 +247,11 @@ impl RunningMount {
     async fn show_size(&self, node: NodeId) {
         let shown = self.names().size(node);
         self.notices.raise_size(node, shown).await;
-        let size = self.names().size(node);
-        if size < shown {
-            // A program has truncated the file in the meantime, and a cached last page would hide its end.
-            self.notices.drop_pages(node, Some(size)).await;
-        }
+        // A program may have truncated the file in the meantime.
+        let size = self.names().size(node).min(shown);
+        // Raising the size leaves an unread last page in the cache. Read-ahead would skip that page, and find the
+        // end of the file at the next one (ADR 0046).
+        self.notices.drop_pages(node, Some(size.saturating_sub(1))).await;
     }
 
     /// Switches a file that is open for writing from the version `from` to `to`, unless it has local changes.

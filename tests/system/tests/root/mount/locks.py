@@ -382,16 +382,27 @@ def ways_to_read(one, other):
 
 
 def shortened_files(one, other):
-    """The kernel reads a page after the new end and the last page at once, and learns the size from the replies."""
-    for attempt in range(200):
+    """The kernel learns the new size from a short read. It reads the larger files with several requests at once."""
+    for attempt, (old, new) in enumerate([(10_000, 5_000)] * 50 + [(600_000, 50_000)] * 10):
         name = f"shortened-{attempt}"
-        save(f"{other}/{name}", "o" * 10_000)
+        save(f"{other}/{name}", "o" * old)
         fd = os.open(f"{one}/{name}", os.O_RDONLY)
-        save(f"{other}/{name}", "n" * 5_000)
+        save(f"{other}/{name}", "n" * new)
         fcntl.flock(fd, LOCK_EX)
-        found = by_sendfile(fd, one, 5_000)
-        assert found == b"n" * 5_000, (attempt, len(found))
+        assert cached_pages(fd, new - 1) in (0, None), "read-ahead would skip the last page"
+        found = by_sendfile(fd, one, new)
+        assert found == b"n" * new, (attempt, len(found))
         os.close(fd)
+
+
+def cached_pages(fd, offset):
+    """Counts the cached pages from an offset on, including unread ones. Returns None before Linux 6.5."""
+    cachestat = 451
+    counts = (ctypes.c_uint64 * 5)()
+    if LIBC.syscall(cachestat, fd, (ctypes.c_uint64 * 2)(offset, 0), counts, 0) != 0:
+        assert ctypes.get_errno() == errno.ENOSYS, ctypes.get_errno()
+        return None
+    return counts[0]
 
 
 def signals(one):
