@@ -200,3 +200,19 @@ fn writer_that_was_being_opened_during_a_clear_deletes_no_newer_backup() {
         assert_eq!(restorable(disk), Some(newest), "steps {steps}");
     }
 }
+
+#[test]
+fn last_complete_backup_is_kept_while_the_newer_ones_lack_files() {
+    let disk = &Disk::default();
+    let registry = &Registry::default();
+    let (_, complete) = back_up(disk, registry, OLD_BACKUPS);
+    let files = disk.files.borrow().clone();
+    back_up(disk, registry, 1);
+    disk.files.borrow_mut().retain(|name, _| name.starts_with("manifest") || files.contains_key(name));
+    for _ in 0..3 {
+        let mut writer = finish(open(disk, registry)).unwrap();
+        assert_eq!(restorable(disk), Some(complete));
+        // This round is abandoned after its first file, so the next writer copies the incomplete manifest.
+        assert!(advance(pin!(writer.cut(registry, BackupRoundOptions::default())), 2).is_none());
+    }
+}

@@ -73,7 +73,10 @@ impl<P: BackupStorage> BackupWriter<P> {
         if is_held {
             return Ok(());
         }
-        let retained = self.retained(source);
+        let mut retained = self.retained(source);
+        // The newer manifests may lack files, so keep the one that a restore would use.
+        let restorable = self.backups().rfind(|manifest| listing.first_missing_file(manifest).is_none());
+        retained.extend(restorable.map(|manifest| manifest.number));
         let kept = self.manifests.values().filter(|manifest| retained.contains(&manifest.number));
         let needed: BTreeSet<(u64, u64)> =
             kept.flat_map(files::runs).map(|run| (run.number, run.id)).collect();
