@@ -25,7 +25,7 @@
 //! - **BK-4** No id is allocated twice, not even by two restores of the same backup.
 //! - **BK-5** The old cluster changes nothing on a disk or in a bucket that a restore has taken over.
 //! - **BK-6** A bucket that is a place contains every byte of the files as of the instant up to which its
-//!   manifest is complete.
+//!   manifest is complete. Spans that are lost on written-off disks are left out until a disk returns.
 //! - **BK-7** No login can remove data that a locked snapshot contains.
 //! - **BK-8** A backup that has changes which the cluster lacks is neither deleted nor skipped by a restore
 //!   until an admin has discarded it.

@@ -2,6 +2,7 @@
 //! of `/`, copies the spans that the bucket lacks, and then records a restore point (a cut) (BK-6). Between
 //! rounds the task keeps copying the metadata logs, so that the metadata daemons need not retain them.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use eggs_backup_core::writer::BackupRoundOptions;
@@ -130,7 +131,7 @@ async fn round(
         context.backups.found(id, newest);
     }
     writer.follow(context).await?;
-    if may_be_long && !writer.has_contents(asked_at(&map)) {
+    if may_be_long && !has_contents(context, writer, asked_at(&map)) {
         // Ignore failures in these preliminary copies. The last copy, after the snapshot, reports them. Files
         // that have moved to blocks since the last backup get the daily budget first, because no restore point
         // can be made without them.
@@ -142,7 +143,7 @@ async fn round(
     let _no_restripes = context.backups.restripes.write().await;
     // A restripe may have ended since the logs were read.
     writer.follow(context).await?;
-    let is_complete = writer.has_contents(asked_at(&map));
+    let is_complete = has_contents(context, writer, asked_at(&map));
     let copied =
         if is_complete { Ok(before) } else { complete(context, writer, before, asked_at(&map)).await? };
     let complete_at = *copied.as_ref().unwrap_or(&before);
@@ -160,6 +161,17 @@ async fn round(
     snapshot::remove_all_but(context, &[complete_at]).await?;
     context.backups.end_round(id, begun, writer, cut);
     copied.map(drop).map_err(BackupError::Contents)
+}
+
+/// Returns whether there is nothing to copy, and the bucket is complete as of `not_before` or later.
+fn has_contents(context: &JanitorContext, writer: &BackupWriter<ServedPlace>, not_before: Time) -> bool {
+    writer.has_contents(not_before) && !has_skipped_disk_returned(context, writer)
+}
+
+/// Returns whether spans that an earlier round skipped as lost may be readable again.
+fn has_skipped_disk_returned(context: &JanitorContext, writer: &BackupWriter<ServedPlace>) -> bool {
+    let disks = context.disks();
+    writer.skipped_disks().into_iter().any(|id| !contents::is_written_off(&disks, id))
 }
 
 /// Returns whether a file that is complete in the last backup now lacks a copy, for example after a restripe.
@@ -192,19 +204,24 @@ async fn complete(
 }
 
 /// Copies the spans of the files that were published between two instants to the bucket, and keeps copying
-/// the metadata logs meanwhile.
+/// the metadata logs meanwhile. If a skipped disk has returned, it also searches all older files.
 async fn copy(
     context: &JanitorContext,
     writer: &mut BackupWriter<ServedPlace>,
     before: Time,
     until: Time,
 ) -> Result<Result<(), String>, BackupError> {
+    let (before, still_skipped) = if has_skipped_disk_returned(context, writer) {
+        (Time::ZERO, BTreeSet::new())
+    } else {
+        (before, writer.skipped_disks())
+    };
     let (since, shards) = writer.uncopied_since(before);
     let is_done = Notify::new();
     let copying = async {
         let copied = contents::copy(context, shards, since, until).await;
         is_done.notify_one();
-        Ok(copied)
+        Ok::<_, BackupError>(copied)
     };
     // A backup writer must not be cancelled, so this future ends by itself once the spans are copied.
     let following = async {
@@ -213,7 +230,8 @@ async fn copy(
         }
         Ok(())
     };
-    tokio::try_join!(copying, following).map(|(copied, ())| copied)
+    let (copied, ()) = tokio::try_join!(copying, following)?;
+    Ok(copied.map(|skipped| writer.set_skipped_disks(&(&still_skipped | &skipped))))
 }
 
 /// Waits until a backup round is due: at `next` or later if something has changed, and immediately if a user
@@ -225,7 +243,7 @@ async fn follow_until_due(
     map: &pb::ClusterMapReply,
     next: Instant,
 ) -> Result<(), BackupError> {
-    if writer.has_contents(Time::ZERO) {
+    if has_contents(context, writer, Time::ZERO) {
         tokio::select! {
             () = until_behind(context, id, writer, registry_index(map)) => {}
             () = tokio::time::sleep(IDLE_INTERVAL) => return Ok(()),

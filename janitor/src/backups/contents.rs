@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use eggs_client::{ClientError, Directory, Refusal, Span};
-use eggs_janitor_core::Presence;
 use eggs_janitor_core::tiers::Step;
+use eggs_janitor_core::{Disks, Presence};
 use eggs_proto::{BlockServiceId, InodeId, ShardId, Time, pb};
 use futures_util::stream::{self, StreamExt};
 use parking_lot::Mutex;
@@ -30,8 +30,9 @@ struct BucketCopyPass<'a> {
     beside: Directory,
     since: Time,
     until: Time,
-    /// The disks that were written off.
-    gone: BTreeSet<BlockServiceId>,
+    disks: Disks,
+    /// The written-off disks of the spans that were skipped.
+    skipped_disks: Mutex<BTreeSet<BlockServiceId>>,
     failures: Mutex<Failures>,
 }
 
@@ -41,7 +42,8 @@ struct Failures {
     first: Option<String>,
 }
 
-/// Copies the spans of the files that changed at `since` or later, and were created by `until`.
+/// Copies the spans of the files that changed at `since` or later, and were created by `until`. Skips lost
+/// spans, and returns their written-off disks.
 ///
 /// # Errors
 /// Returns the reason for the first span that could not be copied. The other spans are still copied.
@@ -50,15 +52,29 @@ pub(super) async fn copy(
     shards: Vec<ShardId>,
     since: Time,
     until: Time,
-) -> Result<(), String> {
+) -> Result<BTreeSet<BlockServiceId>, String> {
     let beside = context.client.directory_with(InodeId::ROOT, pb::Policies::default(), "/");
     let beside = beside.map_err(|error| error.to_string())?;
-    let disks = context.disks();
-    let gone = disks.iter().filter(|(_, disk)| disk.presence() == Presence::Gone).map(|(id, _)| id).collect();
-    let pass = &BucketCopyPass { context, beside, since, until, gone, failures: Mutex::default() };
+    let pass = &BucketCopyPass {
+        context,
+        beside,
+        since,
+        until,
+        disks: context.disks(),
+        skipped_disks: Mutex::default(),
+        failures: Mutex::default(),
+    };
     let of_shard = |shard| async move { pass.note(pass.shard(shard).await) };
     stream::iter(shards).for_each_concurrent(SHARDS_IN_FLIGHT, of_shard).await;
-    pass.failures.lock().first.take().map_or(Ok(()), Err)
+    match pass.failures.lock().first.take() {
+        Some(why) => Err(why),
+        None => Ok(pass.skipped_disks.lock().clone()),
+    }
+}
+
+/// Returns whether a disk is written off, but still part of the cluster, so that it may return.
+pub(super) fn is_written_off(disks: &Disks, id: BlockServiceId) -> bool {
+    disks.get(id).is_some_and(|disk| disk.presence() == Presence::Gone)
 }
 
 /// Returns whether any file that [`copy`] would still have to copy was created by `instant`. Such a file may
@@ -104,7 +120,7 @@ impl BucketCopyPass<'_> {
         let mut tries = 0;
         loop {
             let mut spans = present(self.context.client.spans(file).await)?;
-            spans.retain(|span| span.is_only_on_disks() && !self.is_lost(span));
+            spans.retain(|span| span.is_only_on_disks() && !self.skip_if_lost(span));
             let copies = spans.into_iter().map(|span| self.span(file, span)).collect::<Vec<_>>();
             let copied: Vec<_> = stream::iter(copies).buffer_unordered(SPANS_IN_FLIGHT).collect().await;
             let Some(error) = copied.into_iter().find_map(Result::err) else { return Ok(()) };
@@ -116,12 +132,17 @@ impl BucketCopyPass<'_> {
         }
     }
 
-    /// Returns whether too many of the span's disks were written off. No later pass could copy such a span,
-    /// and repair reports it.
-    fn is_lost(&self, span: &Span) -> bool {
-        let is_gone = |block: &&pb::Block| self.gone.contains(&BlockServiceId(block.block_service));
+    /// Returns whether too many of the span's disks are written off, and records them if so. Repair reports such a
+    /// span, and it must not keep the backup of the other files incomplete.
+    fn skip_if_lost(&self, span: &Span) -> bool {
         let Some(blocks) = &span.blocks else { return false };
-        blocks.blocks.iter().filter(is_gone).count() > blocks.parity as usize
+        let holders = blocks.blocks.iter().map(|block| BlockServiceId(block.block_service));
+        let gone = holders.filter(|&id| is_written_off(&self.disks, id)).collect::<Vec<_>>();
+        let is_lost = gone.len() > blocks.parity as usize;
+        if is_lost {
+            self.skipped_disks.lock().extend(gone);
+        }
+        is_lost
     }
 
     async fn span(&self, file: InodeId, span: Span) -> Result<(), ClientError> {

@@ -1225,6 +1225,9 @@ pub struct BackupManifest {
     /// it.
     #[prost(fixed64, tag = "613")]
     pub reign: u64,
+    /// For a bucket, the written-off disks whose spans could not be copied. They are copied if a disk returns.
+    #[prost(fixed64, repeated, tag = "614")]
+    pub skipped_disks: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BackupGroup {

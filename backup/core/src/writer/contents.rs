@@ -1,9 +1,10 @@
 //! Tracks which file contents a backup bucket may still lack (BK-6).
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use eggs_proto::limits::CLOCK_AHEAD_MAX;
-use eggs_proto::{ShardId, Time};
+use eggs_proto::{BlockServiceId, ShardId, Time};
 
 use super::BackupWriter;
 use crate::place::BackupStorage;
@@ -24,6 +25,17 @@ impl<P: BackupStorage> BackupWriter<P> {
     pub fn has_contents(&self, not_before: Time) -> bool {
         let complete_at = self.complete_at();
         !complete_at.is_unset() && complete_at >= not_before.max(self.latest_clock())
+    }
+
+    /// Returns the written-off disks whose spans could not be copied. Those spans count as lost, so they do not
+    /// hold back [`BackupWriter::complete_at`].
+    pub fn skipped_disks(&self) -> BTreeSet<BlockServiceId> {
+        self.draft.skipped_disks.iter().copied().map(BlockServiceId).collect()
+    }
+
+    /// Sets the skipped disks for the next manifest.
+    pub fn set_skipped_disks(&mut self, disks: &BTreeSet<BlockServiceId>) {
+        self.draft.skipped_disks = disks.iter().map(|disk| disk.0).collect();
     }
 
     /// Returns where to search for spans without a copy in the bucket, assuming that every span had a copy as

@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use super::Cloud;
 use super::encrypted::{KEY, OTHER_KEY, WORDS, has, text, with_key};
-use super::tiers::{put, until_all_in};
+use super::tiers::{places, put, until_all_in};
 
 const TOP: &str = "/confidential";
 const CODED: usize = 300_000;
@@ -53,11 +53,15 @@ fn start_site(cloud: &Cloud) -> (Up, Ctl, Time) {
     ctl.ok(&format!("rm {TOP}/lender {TOP}/deleted"));
     ctl.ok(&format!("purge --yes {TOP}/lender"));
     assert_eq!(ctl.assert_clean()["nameless_files"], 1);
+    add_bucket(cloud, &ctl);
+    let cut = instant(&bucket(ctl.back_up()).unwrap(), "cut_ns");
+    (up, ctl, cut)
+}
+
+fn add_bucket(cloud: &Cloud, ctl: &Ctl) {
     until("the bucket is a place", TOO_LONG, || {
         (ctl.run(["backup", "add", &cloud.server.url("flat"), "--yes"]).code == Some(0)).then_some(())
     });
-    let cut = instant(&bucket(ctl.back_up()).unwrap(), "cut_ns");
-    (up, ctl, cut)
 }
 
 fn bucket(places: Vec<Value>) -> Option<Value> {
@@ -230,4 +234,34 @@ fn older_backup_restores_files_purged_since() {
     assert!(ctl.run(["cat", &path("coded")]).code(0).stdout == contents("coded"));
     ctl.assert_clean();
     up.stop();
+}
+
+#[test]
+fn file_that_was_skipped_as_lost_is_copied_when_its_disk_returns() {
+    let cloud = Cloud::start(Software::Minio);
+    // Write the file five minutes ago, because every round searches the files of the last two minutes again.
+    let earlier = [
+        ("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1".to_owned()),
+        ("FAKETIME", "-5m".to_owned()),
+        ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
+    ];
+    let (up, ctl) = cloud.up_with(&[], &earlier);
+    let ctl = ctl.with_variables(&earlier);
+    drop(ctl.run(["policy", "set", "/", "span=mirror1", "--yes"]).code(0));
+    put(&ctl, "/lost", &text(CODED));
+    up.stop();
+
+    let (up, ctl) = start(&cloud);
+    let stat = ctl.ok("stat --json /lost").json();
+    let disk = stat["spans"][0]["blocks"][0]["block_service"].as_str().unwrap();
+    drop(ctl.run(["disk", "remove", "--yes", disk]).code(0));
+    add_bucket(&cloud, &ctl);
+    ctl.back_up();
+    assert_eq!(places(&ctl, "/lost"), ["disks"]);
+    up.stop();
+
+    let (_up, ctl) = start(&cloud);
+    drop(ctl.run(["disk", "drain", "--undo", disk]).code(0));
+    ctl.back_up();
+    assert_eq!(places(&ctl, "/lost"), ["both"]);
 }

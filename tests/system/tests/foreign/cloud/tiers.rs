@@ -12,7 +12,7 @@ use eggs_tests::{
 use super::{Cloud, MIB, assert_no_secret, make_files, write};
 
 /// Returns the location of each span of a file: `disks`, `both` or `bucket`.
-fn places(ctl: &Ctl, path: &str) -> Vec<&'static str> {
+pub(super) fn places(ctl: &Ctl, path: &str) -> Vec<&'static str> {
     let place = |span: &serde_json::Value| match (span["class"] == "CLOUD", span["copy"].is_null()) {
         (true, _) => "bucket",
         (false, true) => "disks",
