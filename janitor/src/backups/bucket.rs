@@ -8,6 +8,7 @@ use std::time::Duration;
 use eggs_backup_core::writer::BackupRoundOptions;
 use eggs_backup_core::{BackupError, BackupWriter, CutRetention, place};
 use eggs_client::upkeep::ServedPlace;
+use eggs_janitor_core::Presence;
 use eggs_proto::backups::awaits_review;
 use eggs_proto::{BlockServiceId, Time, pb};
 use tokio::sync::Notify;
@@ -168,10 +169,14 @@ fn has_contents(context: &JanitorContext, writer: &BackupWriter<ServedPlace>, no
     writer.has_contents(not_before) && !has_skipped_disk_returned(context, writer)
 }
 
-/// Returns whether spans that an earlier round skipped as lost may be readable again.
+/// Returns whether spans that an earlier round skipped as lost may be readable again. A disk that is empty or
+/// forgotten may have returned briefly, so that its blocks are now on other disks.
 fn has_skipped_disk_returned(context: &JanitorContext, writer: &BackupWriter<ServedPlace>) -> bool {
     let disks = context.disks();
-    writer.skipped_disks().into_iter().any(|id| !contents::is_written_off(&disks, id))
+    let empty = context.empty();
+    let has_returned =
+        |id| empty.contains(&id) || disks.get(id).is_none_or(|disk| disk.presence() == Presence::Here);
+    writer.skipped_disks().into_iter().any(has_returned)
 }
 
 /// Returns whether a file that is complete in the last backup now lacks a copy, for example after a restripe.

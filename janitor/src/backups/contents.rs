@@ -72,11 +72,6 @@ pub(super) async fn copy(
     }
 }
 
-/// Returns whether a disk is written off, but still part of the cluster, so that it may return.
-pub(super) fn is_written_off(disks: &Disks, id: BlockServiceId) -> bool {
-    disks.get(id).is_some_and(|disk| disk.presence() == Presence::Gone)
-}
-
 /// Returns whether any file that [`copy`] would still have to copy was created by `instant`. Such a file may
 /// have been published after `instant`, but its row cannot prove that, because a rename also sets the time of
 /// the last change.
@@ -137,7 +132,9 @@ impl BucketCopyPass<'_> {
     fn skip_if_lost(&self, span: &Span) -> bool {
         let Some(blocks) = &span.blocks else { return false };
         let holders = blocks.blocks.iter().map(|block| BlockServiceId(block.block_service));
-        let gone = holders.filter(|&id| is_written_off(&self.disks, id)).collect::<Vec<_>>();
+        let is_gone =
+            |id: &BlockServiceId| self.disks.get(*id).is_some_and(|disk| disk.presence() == Presence::Gone);
+        let gone = holders.filter(is_gone).collect::<Vec<_>>();
         let is_lost = gone.len() > blocks.parity as usize;
         if is_lost {
             self.skipped_disks.lock().extend(gone);
