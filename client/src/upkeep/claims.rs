@@ -15,7 +15,7 @@ use eggs_client_core::needs::redundancy::{RedundancyClaim, strongest};
 use eggs_client_core::needs::{DeadName, Need};
 use eggs_client_core::retention::LinkPlaces;
 use eggs_proto::limits::{LEVEL_LOANS, PAGE_ENTRIES_MAX};
-use eggs_proto::{Date, InodeId, Time, pb, policy};
+use eggs_proto::{Date, InodeId, Time, pb, policy, totals};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 
@@ -486,7 +486,16 @@ impl ClaimFinder {
 /// Keeps only the policies that determine how data is protected. These are the same for most directories.
 fn storage_policies(own: pb::Policies) -> pb::Policies {
     let tiers = pb::Tiers::of(&own).if_set();
-    let retention = tiers.map(|_| pb::Retention { tiers, ..Default::default() });
+    let minimums = totals::quotas(&own).iter().filter(|quota| quota.parity_min.is_some());
+    let quotas = minimums
+        .map(|&pb::Quota { directory, parity_min, .. }| pb::Quota {
+            directory,
+            parity_min,
+            ..Default::default()
+        })
+        .collect();
+    let retention = pb::Retention { tiers, quotas, ..Default::default() };
+    let retention = (retention != pb::Retention::default()).then_some(retention);
     pb::Policies { span: own.span, block: own.block, stripe: own.stripe, retention, ..Default::default() }
 }
 
