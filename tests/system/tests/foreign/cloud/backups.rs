@@ -8,7 +8,7 @@ use eggs_proto::Time;
 use eggs_testkit::{Fault, Software};
 use eggs_tests::{
     Ctl, Outcome, Shown, TOO_LONG, Up, assert_same_shown, backup_files, blocks, default_disks, has_backup,
-    length_and_crc, read_trees, remove_folder, runtime, until, until_hard_links_are_allowed,
+    length_and_crc, read_trees, remove_folder, runtime, stored_blocks, until, until_hard_links_are_allowed,
 };
 use serde_json::Value;
 
@@ -249,17 +249,21 @@ fn file_that_was_skipped_as_lost_is_copied_when_its_disk_returns() {
     let ctl = ctl.with_variables(&earlier);
     drop(ctl.run(["policy", "set", "/", "span=mirror1", "--yes"]).code(0));
     put(&ctl, "/lost", &text(CODED));
-    up.stop();
-
-    let (up, ctl) = start(&cloud);
     let stat = ctl.ok("stat --json /lost").json();
     let disk = stat["spans"][0]["blocks"][0]["block_service"].as_str().unwrap();
+    up.stop();
+    let mut folders = default_disks(&cloud.path("data")).into_iter();
+    let folder = folders.find(|folder| !stored_blocks(folder).is_empty()).unwrap();
+    fs::rename(&folder, cloud.path("unplugged")).unwrap();
+
+    let (up, ctl) = start(&cloud);
     drop(ctl.run(["disk", "remove", "--yes", disk]).code(0));
     add_bucket(&cloud, &ctl);
     ctl.back_up();
     assert_eq!(places(&ctl, "/lost"), ["disks"]);
     up.stop();
 
+    fs::rename(cloud.path("unplugged"), &folder).unwrap();
     let (_up, ctl) = start(&cloud);
     drop(ctl.run(["disk", "drain", "--undo", disk]).code(0));
     ctl.back_up();
