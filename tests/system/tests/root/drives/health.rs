@@ -286,8 +286,8 @@ fn drain_finishes_if_a_lost_drive_returns_during_a_repair() {
     ctl.ok(&format!("disk drain --yes {}", drained.display()));
     let away = take_away(&ctl, &drives[..1]);
     until("a round of repairs has failed, unless the drain has finished first", TOO_LONG, || {
-        let disk = listed(&ctl, &drained);
-        (disk["repair"].to_string().contains("to be retried") || disk["blocks"] == 0).then_some(())
+        let has_failed = ctl.run(["status"]).text().contains("to be retried");
+        (has_failed || listed(&ctl, &drained)["blocks"] == 0).then_some(())
     });
 
     drop(away);
