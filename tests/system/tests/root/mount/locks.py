@@ -383,7 +383,7 @@ def ways_to_read(one, other):
 
 def shortened_files(one, other):
     """The kernel learns the new size from a short read. It reads the larger files with several requests at once."""
-    for attempt, (old, new) in enumerate([(10_000, 5_000)] * 50 + [(600_000, 50_000)] * 10):
+    for attempt, (old, new) in enumerate([(10_000, 5_000)] * 200 + [(600_000, 50_000)] * 10):
         name = f"shortened-{attempt}"
         save(f"{other}/{name}", "o" * old)
         fd = os.open(f"{one}/{name}", os.O_RDONLY)
